@@ -46,6 +46,69 @@ fn a_spreadsheet_comes_back_the_same_in_every_form() {
     assert_eq!(fs::read_dir(home.path()).unwrap().count(), 2);
 }
 
+#[test]
+fn no_exported_cell_is_a_formula_and_an_import_restores_the_text() {
+    let (binary, _home) = at_home("formulas");
+    let record = r#"{"key":"=2+2","@a":"-1+1","b":"' =1","c":"'=1","d":"-5"}"#;
+    binary.ok_args(&["set", "p", "=2+2", record]);
+
+    let table = "key,' @a,b,c,d\n' =2+2,' -1+1,' ' =1,'=1,-5\n";
+    for (format, delimiter) in [("csv", ","), ("tsv-quoted", "\t"), ("tsv-plain", "\t")] {
+        let exported = binary.ok(&format!("export p --format {format}")).text();
+        assert_eq!(exported, table.replace(',', delimiter));
+
+        let options = ["import", "--pk", "p", "--sk-field", "key"];
+        let ran = binary.run_with_input(&options, exported.as_bytes());
+        check(&ran, 0, &["0 written, 1 the same"]);
+    }
+
+    assert_eq!(
+        binary.ok("export p --format csv --verbatim").text(),
+        "key,@a,b,c,d\n=2+2,-1+1,' =1,'=1,-5\n"
+    );
+}
+
+#[test]
+fn a_table_that_release_0_1_exported_gives_the_same_items() {
+    let (binary, home) = at_home("released-table");
+    home.write("in", "id,=a,b\n-x,'=1+1,\" y,\"\n@y,''-, z\n");
+    binary.ok("import in --pk p --sk-field id");
+    assert_eq!(
+        binary.ok("export p --format jsonl").text(),
+        concat!(
+            r#"{"id":"-x","=a":"'=1+1","b":" y,"}"#,
+            "\n",
+            r#"{"id":"@y","=a":"''-","b":" z"}"#,
+            "\n"
+        )
+    );
+}
+
+#[test]
+fn an_import_says_what_it_left_out_of_a_table() {
+    let (binary, home) = at_home("left-out");
+    home.write("in", "People,\n,\nID, Name\n1, Ann\n,\n");
+    check(
+        &binary.run("import in --pk p --sk-field id"),
+        0,
+        &["the lines above line 3, the spaces around cells, 1 empty row"],
+    );
+    assert_eq!(binary.ok("get p 1").text(), r#"{"ID":"1","Name":"Ann"}"#);
+}
+
+#[test]
+fn a_dump_of_keys_and_values_is_stored_without_its_records() {
+    let (binary, home) = at_home("value-field");
+    let import = "import in --pk p --sk-field k --value-field v";
+    home.write("in", "k,v\na,007\nb,\n");
+    binary.ok(import);
+    home.write("in", r#"[{"k":"c","v":"x\ny"},{"k":"d","v":{"n": 1.10}},{"k":"e","v":null},{"k":"f"}]"#);
+    check(&binary.run(import), 1, &["(record 4) has no field v"]);
+
+    let values = ["a", "b", "c", "d", "e"].map(|sk| binary.ok(&format!("get p {sk}")).text());
+    assert_eq!(values, ["007", "", "x\ny", r#"{"n":1.10}"#, "null"]);
+}
+
 /// The commands that an error suggests.
 fn suggested(ran: &Ran) -> Vec<&str> {
     let lines = ran.err.lines();
@@ -82,7 +145,18 @@ fn the_commands_that_errors_suggest_import_the_file() {
     check_suggestions(&[
         (r"printf 'id;n\n1;ö'", "--skip-errors", &[one, one]),
         (r#"echo '[{"n":1},{"n":1}]'"#, "", &["n\n1\n1\n"]),
-        (r"printf 'id,n\n1,ö'", "--pk in --sk-field ID", &[one]),
+        (r"printf 'id,n\n1,ö'", "--pk in --sk-field I_D", &[one]),
+        (r"printf 'id,n\n1,ö'", "--pk in --sk-field key", &[]),
+        (
+            r#"echo '{"user":{"id":1}}'"#,
+            BY_ID,
+            &["user\n\"{\"\"id\"\":1}\"\n"],
+        ),
+        (
+            r"printf 'Title,\nid,n\n1,ö'",
+            "--pk in --sk-row-number",
+            &[one, "Title,\nid,n\n1,ö\n"],
+        ),
         (mongo, "", &[oid, oid]),
         (mongo, "--pk in --sk-field _id", &[oid]),
         (mongo, "--pk in --sk-field _id.", &[oid]),
@@ -102,7 +176,6 @@ fn the_commands_that_errors_suggest_import_the_file() {
             "--pk in --sk-row-number",
             &["n\n\"a,b\"\n\"1,2\"\nAnn\n", "a,b\n1,2\n", "n\nAnn\n"],
         ),
-        (r"printf 'sep=;\r\nid;n\r\n1;ö'", BY_ID, &[one]),
         (r"printf '# a\nb\n1'", "", &["b\n1\n", "\"# a\"\nb\n1\n"]),
         (
             r"printf 'id,n\n1\n2,b'",
@@ -116,24 +189,8 @@ fn the_commands_that_errors_suggest_import_the_file() {
             &[one],
         ),
         (
-            r"printf 'id,n\n1,ö'",
-            "--pk in --sk-field id --encoding latin1",
-            &[one],
-        ),
-        (
-            r"printf 'id,n\n1,ö' | iconv -f UTF-8 -t UTF-16BE",
+            r"printf 'id,n\n1,ö' | iconv -f UTF-8 -t UTF-16LE",
             BY_ID,
-            &[one],
-        ),
-        (
-            r"printf 'id,n\n1,ö' | iconv -f UTF-8 -t UTF-32",
-            BY_ID,
-            &[one],
-        ),
-        (r"printf 'id,n\n1,ö' | gzip", BY_ID, &[one]),
-        (
-            r"printf 'id,n\n1,ö'",
-            "--pk in --sk-field id --encoding utf-16le",
             &[one],
         ),
         (r"printf 'id,n\n1,éé\366'", BY_ID, &["id,n\n1,Ã©Ã©ö\n", ""]),
@@ -182,7 +239,7 @@ fn a_second_attempt_does_not_collide_with_the_records_of_the_first() {
         (
             r"Title\n\nid,n\n1,2",
             "--pk e --sk-row-number",
-            1,
+            0,
             "e",
             "id,n\n1,2\n",
         ),
@@ -266,8 +323,6 @@ fn the_suggested_commands_that_call_other_tools_import_the_file() {
         ),
         (&format!("{rows} | jq '.rows[]'"), "", &[one]),
         (&format!("{rows} | jq '.rows[]'"), BY_ID, &[one]),
-        (r"printf 'id,n\n1,ö' | xz", BY_ID, &[one]),
-        (r"printf 'id,n\n1,ö' | zstd", BY_ID, &[one]),
     ]);
 }
 

@@ -616,11 +616,11 @@ fn an_export_that_another_application_has_saved_is_read_or_named() {
     assert!(ran.code == 0 && ran.err.contains("2 the same"), "{ran:?}");
     for (bytes, words) in [
         (utf_16(&[]), "k2v-cli import --encoding utf-16le"),
-        (b"\x1f\x8b\x08\0\0\0\0\0".to_vec(), "gunzip"),
-        (b"PK\x03\x04\x14\0".to_vec(), "save its sheet as CSV"),
+        (b"\x1f\x8b\x08\0\0\0\0\0".to_vec(), "Unpack a compressed file"),
+        (b"PK\x03\x04\x14\0".to_vec(), "save a workbook as CSV"),
     ] {
         let ran = binary.run_with_input(&["import", "--skip-errors"], &bytes);
-        assert!(ran.code == 1 && ran.err.contains(words), "{ran:?}");
+        assert!(ran.code == 2 && ran.err.contains(words), "{ran:?}");
         assert!(
             !ran.err.contains("same import again"),
             "it would end in the same way: {ran:?}"

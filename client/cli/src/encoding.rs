@@ -1,92 +1,82 @@
-//! Reads UTF-8 text files. Strips a byte order mark, and recognises other encodings and compressed
-//! files so that the error can explain how to convert them.
+//! Converts the bytes of a user's file to text.
 
-use encoding_rs::{Encoding, UTF_16BE, UTF_16LE};
-use std::fmt;
-use std::fs;
-use std::io;
+use encoding_rs::{DecoderResult, Encoding, UTF_8};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::path::Path;
 
-/// The byte order mark of UTF-8, which some editors write at the start of a file.
-const MARK: &[u8] = b"\xef\xbb\xbf";
+/// The maximum number of UTF-8 bytes that one decoding step produces.
+const CHUNK_BYTES: usize = 8 * 1024;
 
-/// Strips a leading byte order mark.
-pub(crate) fn without_mark(bytes: &[u8]) -> &[u8] {
-    bytes.strip_prefix(MARK).unwrap_or(bytes)
+/// The byte that the decoder emits in place of input that is invalid in the source encoding.
+///
+/// This byte is also invalid in UTF-8, so exactly the record that contains it is rejected. The
+/// usual replacement character U+FFFD would be stored as if it were valid text.
+const MALFORMED: u8 = 0xff;
+
+/// A reader that converts its source to UTF-8.
+pub(crate) struct Decoder<R> {
+    source: BufReader<R>,
+    decoder: encoding_rs::Decoder,
+    is_at_end: bool,
+    decoded: Cursor<Vec<u8>>,
 }
 
-/// A recognised file format that must be converted before the file can be read as UTF-8 text.
-pub(crate) enum Foreign {
-    Utf16(&'static Encoding),
-    /// A compressed or UTF-32 file. `form` describes the format, and `filter` is a shell command
-    /// that converts the file to text.
-    Packed {
-        form: &'static str,
-        filter: &'static str,
-    },
-    Zip,
-}
-
-impl Foreign {
-    pub(crate) fn recognise(start: &[u8]) -> Option<Self> {
-        let packed = |form, filter| Self::Packed { form, filter };
-        Some(match start {
-            [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
-                packed("UTF-32", "iconv -f UTF-32 -t UTF-8")
-            }
-            // UTF-16 is recognised by its byte order mark, or by the zero byte in a leading ASCII
-            // character.
-            [0xff, 0xfe, ..] | [1..=127, 0, ..] => Self::Utf16(UTF_16LE),
-            [0xfe, 0xff, ..] | [0, 1..=127, ..] => Self::Utf16(UTF_16BE),
-            [0x1f, 0x8b, ..] => packed("compressed", "gunzip -c"),
-            [0x28, 0xb5, 0x2f, 0xfd, ..] => packed("compressed", "unzstd -c"),
-            [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => packed("compressed", "unxz -c"),
-            [b'P', b'K', 3, 4, ..] => Self::Zip,
-            _ => return None,
-        })
-    }
-}
-
-/// Names the format and explains how to convert the file. The text is written to follow "it is" in
-/// an error message.
-impl fmt::Display for Foreign {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Utf16(encoding) => write!(
-                f,
-                "UTF-16, as some shells write it (PowerShell's `>`): `iconv -f {} -t UTF-8 OLD > NEW` makes a file that can be read",
-                encoding.name()
-            ),
-            Self::Packed { form, filter } => {
-                write!(
-                    f,
-                    "{form}: `{filter} OLD > NEW` makes a file that can be read"
-                )
-            }
-            Self::Zip => f.write_str(
-                "a ZIP archive, such as a workbook: unpack it, or save its sheet as CSV",
-            ),
+impl<R: Read> Decoder<R> {
+    /// Creates a reader of `source`, which is in `encoding` unless it begins with a byte order mark.
+    pub(crate) fn new(source: R, encoding: &'static Encoding) -> Self {
+        Self {
+            source: BufReader::new(source),
+            decoder: encoding.new_decoder(),
+            is_at_end: false,
+            decoded: Cursor::default(),
         }
     }
-}
 
-/// Reads a UTF-8 file and strips its byte order mark. Fails if the file has another encoding or is
-/// compressed.
-pub(crate) fn read_text(path: &Path) -> io::Result<String> {
-    text_of(&fs::read(path)?)
-}
-
-/// Decodes `bytes` as UTF-8 and strips a byte order mark. If the bytes are in another recognised
-/// format, the error explains how to convert them.
-pub(crate) fn text_of(bytes: &[u8]) -> io::Result<String> {
-    if let Some(foreign) = Foreign::recognise(bytes) {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            format!("it is {foreign}"),
-        ));
+    /// Returns the encoding in use, which a byte order mark may change during the first read.
+    pub(crate) fn encoding(&self) -> &'static Encoding {
+        self.decoder.encoding()
     }
-    let text = std::str::from_utf8(without_mark(bytes));
-    text.map(str::to_owned)
+}
+
+impl<R: Read> Read for Decoder<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.decoded.fill_buf()?.is_empty() && !self.is_at_end {
+            let bytes = self.source.fill_buf()?;
+            let is_last = bytes.is_empty();
+            let mut text = vec![0; CHUNK_BYTES];
+            let decoder = &mut self.decoder;
+            let (result, read, written) =
+                decoder.decode_to_utf8_without_replacement(bytes, &mut text, is_last);
+            self.source.consume(read);
+            text.truncate(written);
+
+            match result {
+                DecoderResult::Malformed(..) => text.push(MALFORMED),
+                DecoderResult::InputEmpty => self.is_at_end = is_last,
+                DecoderResult::OutputFull => {}
+            }
+            self.decoded = Cursor::new(text);
+        }
+        self.decoded.read(buffer)
+    }
+}
+
+/// Reads the file at `path` as [`text_of`] does.
+pub(crate) fn read_text(path: &Path, bytes_max: u64) -> io::Result<String> {
+    text_of(File::open(path)?, bytes_max)
+}
+
+/// Reads `source` as UTF-8, or as UTF-16 if it begins with that byte order mark. Fails if it has
+/// invalid bytes, or if the text is longer than `bytes_max`.
+pub(crate) fn text_of(source: impl Read, bytes_max: u64) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    let mut text = Decoder::new(source, UTF_8).take(bytes_max + 1);
+    if text.read_to_end(&mut bytes)? as u64 > bytes_max {
+        let why = format!("it is longer than {bytes_max} bytes");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
+    }
+    String::from_utf8(bytes)
         .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it is not UTF-8"))
 }
 
@@ -95,27 +85,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_byte_order_mark_is_stripped_and_other_encodings_are_named() {
-        assert_eq!(text_of(b"\xef\xbb\xbfhush").unwrap(), "hush");
-        assert_eq!(text_of(b"hush").unwrap(), "hush");
-        assert_eq!(text_of(b"").unwrap(), "");
-        for utf_16 in [&b"\xff\xfe{\0"[..], b"\xfe\xff\0{", b"{\0\"\0", b"\0{\0\""] {
-            assert!(
-                text_of(utf_16).unwrap_err().to_string().contains("UTF-16"),
-                "{utf_16:?}"
-            );
+    fn a_byte_order_mark_selects_the_encoding() {
+        for bytes in [
+            &b"\xc3\xb6k"[..],
+            b"\xef\xbb\xbf\xc3\xb6k",
+            b"\xff\xfe\xf6\0k\0",
+            b"\xfe\xff\0\xf6\0k",
+        ] {
+            assert_eq!(text_of(bytes, 3).unwrap(), "ök");
         }
-        assert!(
-            text_of(b"\x1f\x8b\x08")
-                .unwrap_err()
-                .to_string()
-                .contains("gunzip")
-        );
-        assert!(
-            text_of(b"a\xff")
-                .unwrap_err()
-                .to_string()
-                .contains("not UTF-8")
-        );
+    }
+
+    #[test]
+    fn invalid_bytes_and_an_endless_file_are_errors() {
+        for bytes in [&b"a\xff"[..], b"a\xc3", b"\xff\xfe\0\xd8", b"\xff\xfea"] {
+            let error = text_of(bytes, 10).unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{bytes:?}");
+        }
+        let error = text_of(io::repeat(b'a'), 10).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
     }
 }

@@ -196,7 +196,7 @@ pub(crate) async fn bar(
 /// The size limit for a value read from a file or the standard input. It is higher than any
 /// server's limit, so that an oversized value normally gets the server's error, which states the
 /// real limit.
-const VALUE_BYTES_MAX: u64 = 256 * 1024 * 1024;
+pub(crate) const VALUE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// Reads the file at `path`, or the standard input if `path` is `-`. Fails if the content exceeds
 /// `VALUE_BYTES_MAX`.

@@ -22,6 +22,9 @@ use std::path::{Path, PathBuf};
 use std::{fmt, fs};
 use toml_edit::{DocumentMut, Item, Table, value};
 
+/// The size limit for the profile file and for a file with a secret, which are read into memory.
+const FILE_BYTES_MAX: u64 = 1024 * 1024;
+
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ProfileFile {
@@ -66,7 +69,7 @@ pub(crate) fn load(path: &Path) -> Result<ProfileFile, Failure> {
 }
 
 fn text_or_empty(path: &Path) -> Result<String, Failure> {
-    match read_text(path) {
+    match read_text(path, FILE_BYTES_MAX) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
         read => read.map_err(|error| unreadable(path, &error)),
     }
@@ -134,7 +137,7 @@ impl Profile {
         let Some(path) = &self.secret_file else {
             return Ok(self.secret.clone());
         };
-        let text = read_text(path).map_err(|error| unreadable(path, &error))?;
+        let text = read_text(path, FILE_BYTES_MAX).map_err(|error| unreadable(path, &error))?;
         Ok(Some(Secret::from(text)))
     }
 }

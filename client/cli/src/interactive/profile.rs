@@ -225,11 +225,7 @@ fn read_secret() -> Result<Secret, Failure> {
             "the secret would be seen on the terminal: pipe it in, or name a file",
         ));
     }
-    let mut bytes = Vec::new();
-    let read = stdin.lock().take(SECRET_BYTES_MAX).read_to_end(&mut bytes);
-    let text = read
-        .and_then(|_| text_of(&bytes))
-        .map_err(Failure::io("read the secret"))?;
+    let text = text_of(stdin.lock(), SECRET_BYTES_MAX).map_err(Failure::io("read the secret"))?;
     match text.trim() {
         "" => Err(Failure::usage("the standard input holds no secret")),
         secret => Ok(Secret::from(secret.to_owned())),

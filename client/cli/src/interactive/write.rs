@@ -2,10 +2,12 @@
 
 use super::value_source::ValueSource;
 use super::{ExpiryOptions, refused_write};
+use crate::encoding::text_of;
 use crate::failure::Failure;
 use crate::output::{Format, key};
+use crate::records::has_too_many_values;
 use crate::session::Session;
-use crate::terminal::read_input;
+use crate::terminal::VALUE_BYTES_MAX;
 use clap::{ArgGroup, Args};
 use k2v_client::{Bucket, CausalityToken, ETag, Error, Op};
 use serde_json::{Map, Value as Json, json};
@@ -254,10 +256,9 @@ pub(crate) struct Transact {
 impl Transact {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let partition = session.bucket()?.partition(self.pk);
-        let json = self
-            .ops
-            .map_or_else(|| read_input("-"), |ops| Ok(ops.into_bytes()))?;
-        let ops = parse_operations(&json)?;
+        let json = self.ops.map_or_else(|| text_of(std::io::stdin(), VALUE_BYTES_MAX), Ok);
+        let json = json.map_err(Failure::io("read the standard input"))?;
+        let ops = parse_operations(json.as_bytes())?;
         session
             .out
             .json_document(&partition.transact(&ops).await.map_err(naming_items)?)
@@ -266,6 +267,9 @@ impl Transact {
 
 /// Parses the JSON list of a transaction's operations, and checks that each has a sort key.
 fn parse_operations(json: &[u8]) -> Result<Vec<Op>, Failure> {
+    if has_too_many_values(json) {
+        return Err(Failure::usage("the JSON is too large for a list of 1000 operations"));
+    }
     let malformed = |error: serde_json::Error| {
         Failure::usage(format!(
             "the operations are not a JSON list of objects: {error}"

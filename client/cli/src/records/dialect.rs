@@ -1,39 +1,54 @@
-//! Determines the delimiter and quoting rules of a CSV or TSV file, from the user's options and the
-//! start of the file.
+//! Determines the delimiter, the quoting rules and the header line of a CSV or TSV file, from the
+//! user's options and the start of the file.
 
 use super::fault::Fault;
-use super::record::RecordFormat;
-use csv::ByteRecord;
-use std::io::Read;
+use super::header::header_texts;
+use super::record::{RecordFormat, find_name};
+use super::rows::{Row, RowReader};
+use std::cmp::Reverse;
 
 /// The cell delimiters that are detected automatically. If several match a file equally badly, the
 /// last of them in this list is chosen.
 pub(super) const DELIMITERS: [u8; 4] = *b"\t|;,";
 
-/// The number of rows after the header that are examined to detect the delimiter.
+/// The number of rows after the header that are examined to detect the delimiter, or to recognise
+/// that the first row is a title.
 const ROWS_COMPARED: usize = 10;
+
+/// The number of rows at the start of a file among which the header is searched for.
+const ROWS_SEARCHED: usize = 100;
 
 /// The user's options for parsing a file of records.
 #[derive(Default)]
 pub(crate) struct ReadOptions<'a> {
-    /// The file format, if the user specified it. If neither a format nor a delimiter is given, the
+    /// The file format, if the user specified it. If no option for tables is given either, the
     /// format is detected from the first non-whitespace character.
     pub(crate) format: Option<RecordFormat>,
     /// The cell delimiter, if the user specified it. Only applies to CSV.
     pub(crate) delimiter: Option<u8>,
+    /// The line number of a table's header, if the user specified it.
+    pub(crate) header_line: Option<u64>,
     pub(crate) allows_short_rows: bool,
-    /// Whether blank lines are always skipped. If false, a blank line in a single-column table is a
-    /// row with an empty cell.
-    pub(crate) skips_blank_lines: bool,
-    /// The fields from which the keys are taken. The header of a CSV or TSV file must contain all
-    /// of them.
-    pub(crate) key_fields: Vec<&'a str>,
+    /// Whether a table is read as it is: with spaces, empty rows and the marks before formulas, and
+    /// with the first row as its header.
+    pub(crate) is_verbatim: bool,
+    /// Whether every record needs a key. If false, a blank line in a single-column table is a row
+    /// with an empty cell.
+    pub(crate) needs_keys: bool,
+    /// The fields from which the keys and the value are taken. The header of a CSV or TSV file must
+    /// contain all of them.
+    pub(crate) fields: Vec<&'a str>,
 }
 
 #[derive(Clone, Copy)]
 pub(super) struct Dialect {
     pub(super) delimiter: u8,
     pub(super) quotes: Quotes,
+    pub(super) header_line: u64,
+    /// Whether rows with text were found above the header.
+    pub(super) has_title: bool,
+    /// Whether the header has spaces around its names, which are removed.
+    pub(super) has_padding: bool,
 }
 
 /// How a double quote at the start of a CSV or TSV cell is interpreted.
@@ -51,133 +66,188 @@ pub(super) enum Quotes {
 
 impl Dialect {
     pub(super) fn of(head: &[u8], options: &ReadOptions<'_>) -> Result<Self, Fault> {
-        if let Some([_, b'\r' | b'\n', ..]) = head.strip_prefix(b"sep=") {
-            return Err(Fault::DelimiterLine);
+        // Excel's line `sep=;` names the delimiter.
+        let announced = match head.strip_prefix(b"sep=") {
+            Some([delimiter, b'\r' | b'\n', ..]) => Some(*delimiter),
+            _ => None,
+        };
+        let first_line = options.header_line.unwrap_or(1 + u64::from(announced.is_some()));
+        let fit = |delimiter, quotes| Fit::of(head, delimiter, quotes, first_line, options);
+
+        let fits = match (options.format, options.delimiter.or(announced)) {
+            (Some(RecordFormat::TsvPlain), _) => vec![fit(b'\t', Quotes::AreText)],
+            (Some(RecordFormat::TsvQuoted), _) => vec![fit(b'\t', Quotes::Enclose)],
+            (_, Some(delimiter)) => vec![fit(delimiter, Quotes::Enclose)],
+            _ => DELIMITERS.map(|delimiter| fit(delimiter, Quotes::Enclose)).into(),
+        };
+        let best = fits.iter().max_by_key(|fit| (fit.rank(), fit.columns()));
+        let best = best.unwrap_or(&fits[0]);
+
+        if !best.names_fields && !options.fixes_header() {
+            // With a single column, the title has hidden the delimiter.
+            let mut candidates = fits.iter().filter(|fit| best.columns() < 2 || fit.is(best));
+            if let Some(header) = candidates.find_map(|fit| fit.line_below_title(options)) {
+                let title = best.dialect.header_line;
+                return Err(Fault::Title { title, header });
+            }
+        }
+        if fits.len() == 1 {
+            return Ok(best.dialect);
         }
 
-        let dialect = |delimiter, quotes| Ok(Self { delimiter, quotes });
-        match (options.format, options.delimiter) {
-            (Some(RecordFormat::TsvPlain), _) => return dialect(b'\t', Quotes::AreText),
-            (Some(RecordFormat::TsvQuoted), _) => return dialect(b'\t', Quotes::Enclose),
-            (_, Some(delimiter)) => return dialect(delimiter, Quotes::Enclose),
-            _ => {}
-        }
-
-        let fits = DELIMITERS.map(|delimiter| Fit::of(head, delimiter, &options.key_fields));
-        let best = fits.into_iter().max_by_key(|fit| (fit.rank(), fit.columns));
-        let best = best.unwrap_or(fits[0]);
-        if options.format.is_none() && !best.names_keys {
-            check_no_comments(head)?;
-        }
-
+        let with_unknown_quotes = |fit: &Fit| Self {
+            quotes: Quotes::Unknown,
+            ..fit.dialect
+        };
         // A single-column file contains no delimiter, so it could be TSV, in which the meaning of
         // quotes is unknown.
-        if best.columns < 2 && options.format.is_none() {
-            return dialect(best.delimiter, Quotes::Unknown);
+        if best.columns() < 2 {
+            return Ok(match options.format {
+                None => with_unknown_quotes(best),
+                Some(_) => best.dialect,
+            });
         }
 
-        let tied = fits.iter().filter(|fit| fit.rank() == best.rank());
-        let tied: Vec<_> = tied.map(|fit| char::from(fit.delimiter)).collect();
-        if best.columns > 1 && tied.contains(&'\t') {
-            return dialect(b'\t', Quotes::Unknown);
+        let tied: Vec<_> = fits.iter().filter(|fit| fit.rank() == best.rank()).collect();
+        if let Some(tabs) = tied.iter().find(|fit| fit.dialect.delimiter == b'\t') {
+            return Ok(with_unknown_quotes(tabs));
         }
 
-        // If no delimiter yields a header with the key fields, let the caller report the missing
-        // field instead of an ambiguous delimiter.
-        let has_keys = best.names_keys || options.key_fields.is_empty();
-        if best.columns > 1 && tied.len() > 1 && has_keys {
-            return Err(Fault::UnclearDelimiter(tied));
+        // If no delimiter yields a header with the fields, let the caller report the missing field
+        // instead of an ambiguous delimiter.
+        if tied.len() > 1 && (best.names_fields || options.fields.is_empty()) {
+            let delimiters = tied.iter().map(|fit| char::from(fit.dialect.delimiter));
+            return Err(Fault::UnclearDelimiter(delimiters.collect()));
         }
-        dialect(best.delimiter, Quotes::Enclose)
+        Ok(best.dialect)
     }
 
-    pub(super) fn parser<R: Read>(self, source: R) -> csv::Reader<R> {
-        csv::ReaderBuilder::new()
-            .delimiter(self.delimiter)
-            .quoting(self.quotes == Quotes::Enclose)
-            .has_headers(false)
-            .flexible(true)
-            .from_reader(source)
+    /// Returns whether spaces around the names of the header are removed. Plain TSV keeps them,
+    /// because it has no quotes that could protect a name.
+    pub(super) fn trims_names(self, options: &ReadOptions<'_>) -> bool {
+        !options.is_verbatim && self.quotes != Quotes::AreText
     }
 }
 
-/// Returns whether `row` is correctly quoted in `text`, the raw input from which it was parsed:
-/// each cell that begins with a quote must end with a quote, and any quotes inside that cell must
-/// be doubled.
-pub(super) fn has_regular_quotes(text: &[u8], row: &ByteRecord) -> bool {
-    let mut text = text.iter().copied().peekable();
-    row.iter().all(|cell| {
-        let is_quoted = text.next_if_eq(&b'"').is_some();
-        let mut accept = |byte| text.next() == Some(byte);
-        let has_content = cell.iter().all(|&byte| match byte {
-            b'"' if is_quoted => (0..2).all(|_| accept(byte)),
-            _ => accept(byte),
-        });
-        let is_closed = !is_quoted || accept(b'"');
-        let _delimiter = text.next();
-        has_content && is_closed
-    })
+impl ReadOptions<'_> {
+    /// Returns whether the user has said which line is the header.
+    fn fixes_header(&self) -> bool {
+        self.header_line.is_some() || self.is_verbatim
+    }
 }
 
-/// How well one candidate delimiter matches the first rows of a file. Used to detect the delimiter.
-#[derive(Clone, Copy)]
+/// The first rows of a file, split at one candidate delimiter. Used to detect the delimiter.
 struct Fit {
-    delimiter: u8,
-    /// Whether key fields were requested and the header, split at this delimiter, contains all of
-    /// them.
-    names_keys: bool,
-    /// Whether the header's first cell is well-formed with this delimiter. False if that cell is
-    /// quoted and its closing quote is followed by another character, such as a different
-    /// delimiter.
-    ends_first_cell: bool,
-    columns: usize,
-    /// Whether this delimiter splits both the header and at least one of the first rows into
-    /// several cells.
-    ///
-    /// Equal row lengths would be a poor test: one short row would rule out the real delimiter, and
-    /// decimal commas can give equal lengths for a wrong delimiter.
-    splits_rows: bool,
+    dialect: Dialect,
+    /// The header, followed by the next rows. Empty if the file is empty.
+    rows: Vec<Row>,
+    /// Whether fields were requested and the header contains all of them.
+    names_fields: bool,
 }
 
 impl Fit {
-    fn of(head: &[u8], delimiter: u8, key_fields: &[&str]) -> Self {
-        let blank = head.iter().take_while(|byte| b"\r\n".contains(byte));
-        let head = &head[blank.count()..];
-        let quotes = Quotes::Enclose;
-        let parser = Dialect { delimiter, quotes }.parser(head);
-        let mut rows = parser.into_byte_records().map_while(Result::ok);
-        let header = rows.next().unwrap_or_default();
-
-        let is_named = |field: &&str| header.iter().any(|name| name == field.as_bytes());
-        let first_cell = ByteRecord::from_iter(header.iter().take(1));
-        let columns = header.len();
-        Self {
+    fn of(head: &[u8], delimiter: u8, quotes: Quotes, line: u64, options: &ReadOptions<'_>) -> Self {
+        let mut dialect = Dialect {
             delimiter,
-            names_keys: !key_fields.is_empty() && key_fields.iter().all(is_named),
-            ends_first_cell: has_regular_quotes(head, &first_cell),
-            columns,
-            splits_rows: columns > 1 && rows.take(ROWS_COMPARED).any(|row| row.len() > 1),
+            quotes,
+            header_line: line,
+            has_title: false,
+            has_padding: false,
+        };
+        let rows_from = |line, trims| {
+            let mut reader = RowReader::new(head, delimiter, quotes == Quotes::Enclose);
+            reader.trims = trims;
+            // Reading from a slice cannot fail.
+            let _ = reader.skip_to(line);
+            std::iter::from_fn(move || reader.read().ok()?).take(ROWS_SEARCHED)
+        };
+        let trims = dialect.trims_names(options);
+        let rows = rows_from(line, trims).filter(|row| options.fixes_header() || !row.is_empty());
+        let mut rows: Vec<_> = rows.collect();
+
+        let position = header_position(&rows, options);
+        dialect.has_title = position > Some(0);
+        rows.drain(..position.unwrap_or(0));
+        rows.truncate(1 + ROWS_COMPARED);
+
+        if let Some(header) = rows.first() {
+            dialect.header_line = header.place.line;
+            let size = |row: &Row| row.cells.iter().map(|cell| cell.bytes.len()).sum::<usize>();
+            let untrimmed = rows_from(header.place.line, false).next();
+            dialect.has_padding = untrimmed.is_some_and(|row| size(&row) != size(header));
+        }
+        Self {
+            dialect,
+            rows,
+            names_fields: position.is_some(),
         }
     }
 
-    fn rank(self) -> [bool; 4] {
-        [
-            self.names_keys,
-            self.ends_first_cell,
-            self.splits_rows,
-            self.columns > 1,
-        ]
+    fn is(&self, other: &Self) -> bool {
+        self.dialect.delimiter == other.dialect.delimiter
+    }
+
+    fn columns(&self) -> usize {
+        self.rows.first().map_or(0, |header| header.cells.len())
+    }
+
+    /// Returns a value that is greater for a delimiter that matches the file better.
+    fn rank(&self) -> impl Ord + use<> {
+        // If a quoted first cell is followed by another character, that is the real delimiter.
+        let header = self.rows.first();
+        let ends_first_cell = header.is_none_or(|header| !header.cells[0].has_stray_quote);
+
+        // Equal row lengths would be a poor test: one short row would rule out the real delimiter,
+        // and decimal commas can give equal lengths for a wrong delimiter.
+        let is_split = self.columns() > 1;
+        let splits_rows = is_split && self.rows[1..].iter().any(|row| row.cells.len() > 1);
+
+        let names_fields_at = self.names_fields.then_some(Reverse(self.dialect.header_line));
+        (names_fields_at, ends_first_cell, splits_rows, is_split)
+    }
+
+    /// If the first row looks like a title or a comment, returns the line of the likely header.
+    fn line_below_title(&self, options: &ReadOptions<'_>) -> Option<u64> {
+        let (first, below) = self.rows.split_first()?;
+
+        // Headers such as `#id` and `#,name` are not comments.
+        let text = first.cells[0].bytes.as_slice();
+        let is_remark = matches!(text, [b'#', b' ' | b'#', ..]) || (text == b"#" && self.columns() == 1);
+        if is_remark && is_comment(first) && options.format.is_none() {
+            let header = below.iter().find(|row| !is_comment(row));
+            let after = self.rows.last()?.place.line + 1;
+            return Some(header.map_or(after, |row| row.place.line));
+        }
+
+        if first.filled() > 1 || text.is_empty() {
+            return None;
+        }
+        // Some programs leave the name of the first column empty.
+        let width = |row: &Row| row.filled() + usize::from(row.cells[0].bytes.is_empty());
+        let widest = below.iter().map(width).max().filter(|width| *width > 1)?;
+        let table = &below[below.iter().position(|row| width(row) == widest)?..];
+
+        // A single column may contain a delimiter as text, but hardly in every row.
+        let is_table = table.len() > 1 && table.iter().all(|row| row.cells.len() > 1);
+        (is_table || self.columns() > 1).then_some(table[0].place.line)
     }
 }
 
-/// Fails with `Fault::Comments` if the file starts with `#` comment lines, which would otherwise be
-/// mistaken for the header of a single-column table. Headers such as `#id` and `#,name` are not
-/// treated as comments.
-fn check_no_comments(head: &[u8]) -> Result<(), Fault> {
-    if !matches!(head, [b'#', b' ' | b'#' | b'\r' | b'\n', ..]) {
-        return Ok(());
-    }
-    let lines = head.split(|byte| *byte == b'\n');
-    let comments = lines.take_while(|line| line.starts_with(b"#"));
-    Err(Fault::Comments(comments.count()))
+/// Returns the index of the first of `rows` that names all the requested fields, provided that the
+/// rows before it are comments, or have fewer cells with text, as a title does.
+fn header_position(rows: &[Row], options: &ReadOptions<'_>) -> Option<usize> {
+    let names_fields = |row: &Row| {
+        let names = header_texts(row, options.is_verbatim).unwrap_or_default();
+        let is_named = |field: &&str| find_name(field, names.iter().map(AsRef::as_ref)).is_some();
+        !options.fields.is_empty() && options.fields.iter().all(is_named)
+    };
+    let position = rows.iter().position(names_fields)?;
+
+    let is_title = |row: &Row| is_comment(row) || row.filled() < rows[position].filled();
+    let may_skip = |row| !options.fixes_header() && is_title(row);
+    rows[..position].iter().all(may_skip).then_some(position)
+}
+
+fn is_comment(row: &Row) -> bool {
+    !row.cells[0].is_quoted && row.cells[0].bytes.starts_with(b"#")
 }

@@ -1,7 +1,6 @@
 //! The errors that can be found in an input file or in one of its records.
 
 use crate::output::count;
-use encoding_rs::Encoding;
 
 /// An error in the content of an input file.
 ///
@@ -9,26 +8,13 @@ use encoding_rs::Encoding;
 /// which a corrected command can be suggested have their own variants, and the rest use `Other`.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum Fault {
-    /// The file is compressed or in UTF-32. `form` describes the format, and `filter` is a shell
-    /// command that converts the file to text.
-    #[error("is {form}")]
-    Packed {
-        form: &'static str,
-        filter: &'static str,
-    },
-    #[error("is UTF-16 without a byte order mark")]
-    UnmarkedUtf16(&'static Encoding),
-    #[error("is UTF-8, which would be garbled if it were read as {}", .0.name())]
-    WrongEncoding(&'static Encoding),
-    #[error("is not UTF-16")]
-    NotUtf16,
+    #[error("is not text in its encoding: its first line has a zero byte")]
+    ZeroByte,
     #[error("has bytes that are not text in its encoding")]
     NotText,
-    /// The file begins with this many lines that look like `#` comments.
-    #[error("begins with comments, or with a header that looks like one")]
-    Comments(usize),
-    #[error("begins with Excel's line `sep=`, which is no header")]
-    DelimiterLine,
+    /// The first row of a table, on the line `title`, is probably not its header.
+    #[error("seems to have a title or a comment on line {title}, above a header on line {header}")]
+    Title { title: u64, header: u64 },
     #[error("is a table with more than one possible delimiter")]
     UnclearDelimiter(Vec<char>),
     #[error("has a cell that begins with a quote, which may or may not be part of its text")]
@@ -43,15 +29,18 @@ pub(crate) enum Fault {
     Unclosed,
     #[error("may continue the JSON of the line before it")]
     Continued,
+    /// The record lacks a field that the user named, or the field contains the wanted one.
     #[error("{why}")]
-    NoKey {
+    NoField {
         why: String,
-        /// The name or path of the key field that the user requested.
+        /// The name or path that the user gave.
         field: String,
-        /// The path of a usable key nested inside the requested field, if there is one. Suggested
-        /// to the user as a correction.
-        nested: Option<String>,
+        /// The path of a field that the user may have meant. Suggested as a correction.
+        similar: Option<String>,
     },
+    /// The key field exists, but its value cannot be a key.
+    #[error("{0}")]
+    NoKey(String),
     #[error("repeats the key {key} of {first}")]
     Repeated { key: String, first: String },
     #[error("{0}")]

@@ -4,7 +4,21 @@
 //! unique, so each duplicate gets its column number as a suffix, such as `(column 4)`. An export
 //! removes the suffix again.
 
+use super::fault::Fault;
+use super::formula::unescape;
+use super::rows::Row;
+use std::borrow::Cow;
 use std::collections::BTreeSet;
+
+/// Returns the text of each cell of `header`, without the marks before formulas unless
+/// `is_verbatim` is set.
+pub(super) fn header_texts(header: &Row, is_verbatim: bool) -> Result<Vec<Cow<'_, str>>, Fault> {
+    let texts = header.cells.iter().map(|cell| {
+        let text = str::from_utf8(&cell.bytes).map_err(|_| Fault::NotText)?;
+        Ok(if is_verbatim { text.into() } else { unescape(text) })
+    });
+    texts.collect()
+}
 
 pub(super) fn field_names<'a>(header: impl IntoIterator<Item = &'a str>) -> Vec<String> {
     let mut seen = BTreeSet::new();

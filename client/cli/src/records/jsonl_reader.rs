@@ -2,7 +2,7 @@
 //! although it is only part of a larger object.
 
 use super::fault::Fault;
-use super::input::{Input, Lines, Place, ReadError};
+use super::input::{Input, Lines, Place, RECORD_BYTES_MAX, ReadError};
 use super::record::Record;
 use serde::de::IgnoredAny;
 
@@ -15,7 +15,7 @@ pub(crate) struct JsonlReader {
 impl JsonlReader {
     pub(super) fn new(input: Input) -> Self {
         Self {
-            lines: Lines::new(input),
+            lines: Lines::new(input, RECORD_BYTES_MAX),
             unclosed: None,
         }
     }

@@ -2,6 +2,7 @@
 
 use super::csv_reader::CsvReader;
 use super::dialect::ReadOptions;
+use super::fault::Fault;
 use super::input::{Input, Place, ReadError};
 use super::json_reader::ArrayReader;
 use super::jsonl_reader::JsonlReader;
@@ -16,14 +17,21 @@ pub(crate) enum RecordReader {
 
 impl RecordReader {
     pub(crate) fn open(input: Input, options: &ReadOptions<'_>) -> Result<Self, ReadError> {
+        // Zero bytes are valid UTF-8, so a header would accept UTF-16 or an archive as text.
+        let mut first_line = input.head().iter().take_while(|byte| **byte != b'\n');
+        if first_line.any(|byte| *byte == 0) {
+            return Err(ReadError::Unreadable(Fault::ZeroByte));
+        }
+
+        let is_table = options.delimiter.is_some() || options.header_line.is_some();
         let apparent = match input.head().trim_ascii_start().first() {
-            Some(b'{') if options.delimiter.is_none() => RecordFormat::Jsonl,
-            Some(b'[') if options.delimiter.is_none() => RecordFormat::Json,
+            Some(b'{') if !is_table => RecordFormat::Jsonl,
+            Some(b'[') if !is_table => RecordFormat::Json,
             _ => RecordFormat::Csv,
         };
         let may_be_wrapped = matches!(options.format, None | Some(RecordFormat::Json));
         if apparent == RecordFormat::Jsonl && may_be_wrapped {
-            check_unwrapped(&input, &options.key_fields).map_err(ReadError::Unreadable)?;
+            check_unwrapped(&input, &options.fields).map_err(ReadError::Unreadable)?;
         }
 
         Ok(match options.format.unwrap_or(apparent) {
@@ -33,6 +41,14 @@ impl RecordReader {
             RecordFormat::Jsonl => Self::Lines(JsonlReader::new(input)),
             RecordFormat::Json => Self::Array(ArrayReader::open(input)?),
         })
+    }
+
+    /// Describes the parts of a table that were left out so far, for the user.
+    pub(crate) fn omissions(&self) -> Vec<String> {
+        match self {
+            Self::Csv(rows) => rows.omissions(),
+            Self::Lines(_) | Self::Array(_) => Vec::new(),
+        }
     }
 
     /// Returns the next record and its position, or `None` at the end of the input. Must not be

@@ -3,6 +3,7 @@
 use super::fault::Fault;
 use crate::output::short_key;
 use clap::ValueEnum;
+use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,6 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The maximum number of field names that an error message lists, and of fields that are considered
 /// when suggesting a key.
 const FIELDS_LISTED_MAX: usize = 100;
+
+/// The maximum number of fields of a JSON record, because each field takes about 150 bytes of
+/// memory. A value of the default maximum size has fewer than 200,000.
+const FIELDS_MAX: usize = 1_000_000;
 
 /// The maximum nesting depth of a field that an error hint suggests as a key.
 const SUGGESTED_DEPTH_MAX: usize = 3;
@@ -70,16 +75,29 @@ pub(crate) struct Record {
     fields: Vec<(String, String)>,
 }
 
+/// A valid field name. All names are equal, so a map with such keys stays small.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[serde(from = "String")]
+struct AnyName;
+
+impl From<String> for AnyName {
+    fn from(_: String) -> Self {
+        Self
+    }
+}
+
 impl Record {
     pub(crate) fn parse(json: &[u8]) -> Result<Self, Fault> {
         // Parse into a map only to check the syntax, because a map loses the field order and
         // duplicate names.
-        serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(json)
-            .map_err(|error| not_an_object(&error))?;
+        serde_json::from_slice::<BTreeMap<AnyName, IgnoredAny>>(json).map_err(|error| not_an_object(&error))?;
 
         let mut record = Self::default();
         let mut rest = after(b'{', json);
         while let Some((name, value, following)) = rest.and_then(split_field) {
+            if record.fields.len() == FIELDS_MAX {
+                return Err(format!("has more than {FIELDS_MAX} fields").into());
+            }
             let value = str::from_utf8(value).map_err(|_| Fault::NotText)?;
             record.fields.push((name, value.to_owned()));
             rest = after(b',', following);
@@ -100,19 +118,39 @@ impl Record {
     /// of one file may have different types. A last path segment that starts with `$` therefore
     /// also matches another type name, or an unwrapped value.
     pub(crate) fn key(&self, path: &str) -> Result<String, Fault> {
-        let why = match self.find(path).as_deref().map(key_of) {
-            Some(Ok(key)) => return Ok(key),
-            Some(Err(fault)) => format!("has no key: the field {} {fault}", short_key(path)),
-            None => no_such_field(path, self.names()),
+        let unfit = match key_of(&self.require(path)?) {
+            Ok(key) => return Ok(key),
+            Err(unfit) => unfit,
         };
 
-        // Ignore a trailing dot, because a shell expands an unquoted `_id.$oid` to `_id.`.
-        let parent = format!("{}.", path.trim_end_matches('.'));
-        let mut paths = self.key_paths().into_iter();
-        Err(Fault::NoKey {
-            why,
-            field: path.to_owned(),
-            nested: paths.find(|nested| nested.starts_with(&parent)),
+        let why = format!("has no key: the field {} {unfit}", short_key(path));
+        let paths = self.key_paths();
+        Err(match similar_path(path, paths.iter().map(String::as_str)) {
+            None => Fault::NoKey(why),
+            similar => Fault::NoField {
+                why,
+                field: path.to_owned(),
+                similar,
+            },
+        })
+    }
+
+    /// Returns the field at `path` for use as an item's value: a string's content, or else compact
+    /// JSON.
+    pub(crate) fn value(&self, path: &str) -> Result<String, Fault> {
+        match self.require(path)? {
+            json if json == "null" => Ok(json),
+            json => Ok(cell(&json)?),
+        }
+    }
+
+    /// Returns the JSON text of the field at `path`, or else of the field that [`find_name`] finds.
+    fn require(&self, path: &str) -> Result<String, Fault> {
+        let found = self.find(path);
+        let found = found.or_else(|| self.find(find_name(path, self.names())?));
+        found.ok_or_else(|| {
+            let paths = self.key_paths();
+            no_such_field(path, self.names(), paths.iter().map(String::as_str))
         })
     }
 
@@ -230,12 +268,48 @@ pub(crate) fn field_list<'a>(names: impl IntoIterator<Item = &'a str>) -> String
     listed.join(", ")
 }
 
-pub(super) fn no_such_field<'a>(name: &str, names: impl IntoIterator<Item = &'a str>) -> String {
-    format!(
-        "has no field {} (its fields: {})",
-        short_key(name),
-        field_list(names)
-    )
+/// Returns the one of `names` that the user means by `field`: the same name, or else the only name
+/// that differs just in letter case and surrounding spaces.
+pub(super) fn find_name<'a>(field: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let folded = field.trim().to_lowercase();
+    let names: Vec<_> = names.filter(|name| name.trim().to_lowercase() == folded).collect();
+    match names[..] {
+        [only] => Some(only),
+        _ => names.into_iter().find(|name| *name == field),
+    }
+}
+
+/// Builds the error for a record with the fields `names` that lacks `field`. `paths` are the fields
+/// that may be suggested instead.
+pub(super) fn no_such_field<'a, 'b>(
+    field: &str,
+    names: impl Iterator<Item = &'a str>,
+    paths: impl Iterator<Item = &'b str>,
+) -> Fault {
+    let names = field_list(names);
+    Fault::NoField {
+        why: format!("has no field {} (its fields: {names})", short_key(field)),
+        field: field.to_owned(),
+        similar: similar_path(field, paths),
+    }
+}
+
+/// Returns the one of `paths` that a user who wrote `field` may have meant: a path within `field`,
+/// or else a path whose whole text or last segment has the same letters and digits.
+fn similar_path<'a>(field: &str, paths: impl Iterator<Item = &'a str>) -> Option<String> {
+    let letters = |text: &str| text.to_lowercase().replace(|c: char| !c.is_alphanumeric(), "");
+    let wanted = letters(field);
+    let is_alike = |path: &str| {
+        let last = path.rsplit('.').next().unwrap_or(path);
+        [path, last].into_iter().any(|text| letters(text) == wanted)
+    };
+
+    // Ignore a trailing dot, because a shell expands an unquoted `_id.$oid` to `_id.`.
+    let parent = format!("{}.", field.trim_end_matches('.'));
+    let paths: Vec<_> = paths.collect();
+    let within = paths.iter().find(|path| path.starts_with(&parent));
+    let similar = within.or_else(|| paths.iter().find(|path| is_alike(path)));
+    similar.map(|path| (*path).to_owned())
 }
 
 /// Fails if a field name occurs twice, because most JSON parsers would silently drop one of the two

@@ -1,9 +1,9 @@
 use super::*;
 use clap::ValueEnum;
-use encoding_rs::{Encoding, SHIFT_JIS, UTF_16BE, UTF_16LE, WINDOWS_1252};
+use encoding_rs::{Encoding, SHIFT_JIS, UTF_8, UTF_16LE, WINDOWS_1252};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
-use std::io::Cursor;
+use std::io::{Cursor, Read};
 
 /// Each record or fault of a file whose key is `id`, as far as it can be read.
 fn read(file: impl AsRef<[u8]>) -> Vec<String> {
@@ -11,13 +11,14 @@ fn read(file: impl AsRef<[u8]>) -> Vec<String> {
 }
 
 fn input(file: impl AsRef<[u8]>, encoding: Option<&'static Encoding>) -> Result<Input, ReadError> {
-    Input::new(Box::new(Cursor::new(file.as_ref().to_vec())), encoding)
+    let file = Cursor::new(file.as_ref().to_vec());
+    Ok(Input::new(Box::new(file), encoding.unwrap_or(UTF_8))?)
 }
 
 fn read_as(file: impl AsRef<[u8]>, format: Option<RecordFormat>, keys: &[&str]) -> Vec<String> {
     let options = ReadOptions {
         format,
-        key_fields: keys.to_vec(),
+        fields: keys.to_vec(),
         ..ReadOptions::default()
     };
     read_from(input(file, None), &options)
@@ -49,7 +50,7 @@ fn json(record: &Record) -> String {
 
 fn write(format: RecordFormat, records: &[impl AsRef<[u8]>]) -> String {
     let mut out = Vec::new();
-    let mut writer = RecordWriter::new(format);
+    let mut writer = RecordWriter::new(format, false);
     for record in records {
         let record = Record::parse(record.as_ref()).unwrap();
         writer.write(&record, &mut out).unwrap();
@@ -134,9 +135,11 @@ fn a_file_that_would_be_misread_is_refused() {
             "end: line 1 has two fields named",
         ),
         (
-            b"ID;a\n1;2",
-            "end: line 1 has no field id (its fields: ID, a)",
+            b"ID;Id\n1;2",
+            "end: line 1 has no field id (its fields: ID, Id)",
         ),
+        (b"i\0d\0\n\x001\0", "end: the file is not text in its encoding"),
+        (b"key,value\nid,5", "end: line 1 has no field id"),
         (b"id\nK\xf6ln", "line 2 has bytes that are not text"),
         (
             b"{\"id\":\"K\xf6ln\"}",
@@ -274,7 +277,7 @@ fn a_blank_line_is_a_row_of_a_single_column() {
     }
 
     assert_eq!(
-        read_as("Title\n\na,b\n1,2\n", None, &[]),
+        read_as("Title\n\na,b\n", None, &[]),
         ["end: line 3 has 2 cells, but the header has 1"]
     );
 }
@@ -298,8 +301,8 @@ fn a_header_that_repeats_a_name_comes_back_as_it_was() {
 fn the_line_that_tells_excel_the_delimiter_is_never_the_header() {
     for format in [None, Some(RecordFormat::Csv)] {
         assert_eq!(
-            read_as("sep=;\r\nid;n\r\n1;a\r\n", format, &[]),
-            ["end: the file begins with Excel's line `sep=`, which is no header"]
+            read_as("sep=;\r\nid;n,m\r\n1;a,b\r\n", format, &[]),
+            [r#"3 {"id":"1","n,m":"a,b"}"#]
         );
     }
     assert_eq!(read("sep=,id\na,1"), [r#"2 {"sep=":"a","id":"1"}"#]);
@@ -371,46 +374,109 @@ fn bytes_that_are_invalid_in_their_encoding_spoil_only_their_record() {
         read("\u{feff}a\n€".as_bytes(), WINDOWS_1252),
         [r#"2 {"a":"€"}"#]
     );
-    assert!(read("a\n€".as_bytes(), WINDOWS_1252)[0].contains("garbled"));
+}
+
+/// The records of a file, or its faults, without their line numbers.
+fn records(file: &str, options: &ReadOptions<'_>) -> Vec<String> {
+    let found = read_from(input(file, None), options);
+    let without_line = |text: String| text.trim_start_matches(char::is_numeric).trim().to_owned();
+    found.into_iter().map(without_line).collect()
 }
 
 #[test]
-fn a_file_is_not_read_as_utf_16_unless_it_is() {
-    let read =
-        |file: &[u8], encoding| read_from(input(file, Some(encoding)), &ReadOptions::default());
-    for file in [&b"id,n\n1,a\n"[..], b"id\n\xf6\n", b"{\"id\":1}"] {
-        assert_eq!(read(file, UTF_16LE), ["end: the file is not UTF-16"]);
-        assert_eq!(read(file, UTF_16BE), ["end: the file is not UTF-16"]);
-    }
+fn a_table_as_people_save_it_gives_the_records_of_the_clean_table() {
+    let clean = [r#"{"id":"1","name":"Ann B"}"#, r#"{"id":"2","name":""}"#];
+    let by_id = ReadOptions {
+        fields: vec!["id"],
+        needs_keys: true,
+        ..ReadOptions::default()
+    };
 
-    // The first character has a zero byte, like ASCII in the other byte order.
-    let units = "一\n二".encode_utf16();
-    let file = Vec::from_iter(units.flat_map(u16::to_le_bytes));
-    assert_eq!(read(&file, UTF_16LE), [r#"2 {"一":"二"}"#]);
+    // Each table has the line of its header, if a title is above that line.
+    for (table, below_title) in [
+        ("id,name\n1,Ann B\n2,\n,\n,\n", None),
+        (",\n\nid,name\n,\n1,Ann B\n  \n2,\n", None),
+        ("id, name\n1, Ann B\n2, \n", None),
+        ("id , name \n 1 , Ann B\n 2 ,\n", None),
+        ("id ,name \n1,Ann B\n2,\n", None),
+        ("People\nid,name\n1,Ann B\n2,\n", Some(2)),
+        ("People,\n,\nid,name\n1,Ann B\n2,\n", Some(3)),
+        ("People\nof 2020\n\nid,name\n1,Ann B\n2,\n", Some(4)),
+        ("# a,b,c\n#\nid,name\n1,Ann B\n2,\n", Some(3)),
+    ] {
+        for delimiter in [",", ";", "\t", "|"] {
+            for end in ["\n", "\r\n", "\r"] {
+                let file = table.replace(',', delimiter).replace('\n', end);
+                assert_eq!(records(&file, &by_id), clean, "{file:?}");
+
+                // Without a key field, only the user can tell a title from a header.
+                let numbered = ReadOptions {
+                    header_line: below_title,
+                    ..ReadOptions::default()
+                };
+                assert_eq!(records(&file, &numbered), clean, "{file:?}");
+                if let Some(line) = below_title {
+                    let found = records(&file, &ReadOptions::default());
+                    assert!(found[0].ends_with(&format!("header on line {line}")), "{found:?}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn spaces_stay_in_quotes_and_in_a_table_that_is_not_laid_out_with_them() {
     assert_eq!(
-        read(b"a\0\n\x001\0", UTF_16BE),
-        ["end: the file is UTF-16 without a byte order mark"]
+        read("id, \" a\"\n1, \" x, \"\"y\"\" \" \n"),
+        [r#"2 {"id":"1"," a":" x, \"y\" "}"#]
+    );
+    assert_eq!(read("id,a\n 1, x \n"), [r#"2 {"id":" 1","a":" x "}"#]);
+}
+
+#[test]
+fn a_verbatim_table_keeps_everything() {
+    let options = ReadOptions {
+        is_verbatim: true,
+        ..ReadOptions::default()
+    };
+    assert_eq!(
+        records("id, a\n' =1, x\n,\n", &options),
+        [r#"{"id":"' =1"," a":" x"}"#, r#"{"id":""," a":""}"#]
     );
 }
 
 #[test]
-fn a_single_byte_encoding_is_refused_only_if_the_whole_file_is_utf_8() {
-    let read = |file: &[u8]| read_from(input(file, Some(WINDOWS_1252)), &ReadOptions::default());
-    // The longer files end beyond the head, and their chunks end within characters.
-    for rows in [2, 140] {
-        let utf_8 = format!("ab\n{}", format!("{}\n", "é".repeat(500)).repeat(rows));
-        assert!(read(utf_8.as_bytes())[0].contains("garbled"));
+fn a_field_is_found_in_any_letter_case_and_a_similar_one_is_suggested() {
+    assert_eq!(read("ID;a\n1;2"), [r#"2 {"ID":"1","a":"2"}"#]);
 
-        for (end, last) in [(&b"\xf6\n"[..], "ö"), (b"\xc3", "Ã")] {
-            let cells = vec!["Ã©".repeat(500); rows]
-                .into_iter()
-                .chain([last.into()]);
-            let expected = (2..).zip(cells);
-            let expected = expected.map(|(line, cell)| format!(r#"{line} {{"ab":"{cell}"}}"#));
-            let found = read(&[utf_8.as_bytes(), end].concat());
-            assert_eq!(found, Vec::from_iter(expected));
-        }
+    let json = br#"{"NAME":"a","Nr":1,"nr":2,"user":{"id":3},"Zip code":4}"#;
+    let record = Record::parse(json).unwrap();
+    assert_eq!(record.key("name").unwrap(), "a");
+    assert_eq!(record.key("nr").unwrap(), "2");
+    for (field, expected) in [
+        ("id", Some("user.id")),
+        ("user", Some("user.id")),
+        ("zip_code", Some("Zip code")),
+        ("town", None),
+    ] {
+        let Err(Fault::NoField { similar, .. }) = record.key(field) else {
+            panic!("{field} is found");
+        };
+        assert_eq!(similar.as_deref(), expected);
     }
+}
+
+#[test]
+fn endless_input_is_refused() {
+    let endless = |start: &'static str, byte| {
+        let file = start.as_bytes().chain(std::io::repeat(byte));
+        let input = Input::new(Box::new(file), UTF_8).map_err(ReadError::from);
+        read_from(input, &ReadOptions::default()).remove(0)
+    };
+    assert_eq!(endless("", b','), "end: line 1 has more than 16384 cells");
+    assert_eq!(endless("a,b\n", b','), "end: line 2 has more than 16384 cells");
+    assert!(endless("a,b\n1,\"", 1).starts_with("end: line 2 has a quote that does not close"));
+    assert!(endless("a,b\n1,", 1).starts_with("end: line 2 is longer than"));
 }
 
 #[test]
@@ -428,20 +494,26 @@ fn characters_survive_the_borders_of_all_buffers() {
 proptest! {
     #[test]
     fn records_of_text_are_read_as_they_were_written(
-        names in prop::collection::btree_set("[a ,;|#\\[\"\t]{0,2}", 1..4),
-        rows in prop::collection::vec(prop::array::uniform3("[a0é ,;|\"\\\\]{0,4}[a\t\r\n]?"), 0..4),
+        names in prop::collection::btree_set("[a ,;|#=\\[\"\t]{0,2}", 1..4),
+        rows in prop::collection::vec(prop::array::uniform3("[a0é ,;|\"\\\\='-]{0,4}[a\t\r\n]?"), 0..4),
     ) {
         let record = |cells: &[String; 3]| {
             let fields: BTreeMap<_, _> = names.iter().zip(cells).collect();
             serde_json::to_string(&fields).unwrap()
         };
         for &format in RecordFormat::value_variants() {
-            let fits = |json: &String| format.check(&Record::parse(json.as_bytes()).unwrap()).is_ok();
+            let fits = |json: &String| {
+                // Plain TSV has no quotes that could tell an empty record from an empty row.
+                let record = Record::parse(json.as_bytes()).unwrap();
+                let is_empty = record.cells().unwrap().concat().is_empty();
+                format.check(&record).is_ok() && !(is_empty && format == RecordFormat::TsvPlain)
+            };
             let records: Vec<_> = rows.iter().map(record).filter(fits).collect();
             let file = write(format, &records);
             let found = |format| {
-                let found = read_as(&file, format, &[]);
-                Vec::from_iter(found.iter().map(|text| text.split_once(' ').unwrap().1.to_owned()))
+                // A single column whose cells all contain a delimiter looks like a title and a table.
+                let header_line = (names.len() == 1 && format.is_some_and(RecordFormat::is_table)).then_some(1);
+                self::records(&file, &ReadOptions { format, header_line, ..ReadOptions::default() })
             };
             prop_assert_eq!(&found(Some(format)), &records, "{:?}", file);
 

@@ -5,7 +5,7 @@
 
 use super::fault::Fault;
 use super::input::Input;
-use super::record::{after, split_value};
+use super::record::{after, find_name, split_value};
 use serde::de::IgnoredAny;
 
 /// The maximum number of nested objects in which an array of records is searched for. In
@@ -26,7 +26,7 @@ pub(super) fn check_unwrapped(input: &Input, key_fields: &[&str]) -> Result<(), 
 
     let mut outline = Outline::default();
     outline.walk(input.head(), &[]);
-    let has_field = |field: &&str| outline.fields.iter().any(|known| known == field);
+    let has_field = |field: &&str| find_name(field, outline.fields.iter().map(String::as_str)).is_some();
     let is_record = !key_fields.is_empty() && key_fields.iter().all(has_field);
     if is_record || outline.arrays.is_empty() {
         return Ok(());

@@ -1,16 +1,14 @@
 //! Writes records one at a time, in any of the supported formats.
 
 use super::dialect::DELIMITERS;
+use super::formula::escape;
 use super::header::header_cells;
 use super::record::{Record, RecordFormat};
+use super::rows::COLUMNS_MAX;
 use csv::QuoteStyle;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, BufWriter, Seek, Write};
 use tempfile::SpooledTempFile;
-
-/// The maximum number of columns in exported CSV or TSV, which matches the limit of spreadsheets.
-/// Without a limit, records that use data as field names could produce millions of columns.
-const COLUMNS_MAX: usize = 16_384;
 
 /// The maximum number of bytes of CSV or TSV rows that are buffered in memory. Beyond this size,
 /// the rows are buffered in a temporary file.
@@ -23,11 +21,13 @@ pub(crate) enum RecordWriter {
 }
 
 impl RecordWriter {
-    pub(crate) fn new(format: RecordFormat) -> Self {
+    /// Creates a writer. In a table, it escapes formulas unless `is_verbatim` is set.
+    pub(crate) fn new(format: RecordFormat, is_verbatim: bool) -> Self {
         let table = |delimiter, quotes| {
             Self::Csv(CsvTable {
                 delimiter,
                 quotes,
+                is_verbatim,
                 columns: BTreeMap::new(),
                 rows: BufWriter::new(SpooledTempFile::new(MEMORY_BYTES_MAX)),
             })
@@ -84,6 +84,7 @@ pub(crate) enum WriteError {
 pub(crate) struct CsvTable {
     delimiter: u8,
     quotes: QuoteStyle,
+    is_verbatim: bool,
     /// The position of each column, by its name.
     columns: BTreeMap<String, usize>,
     /// The buffered rows, one per line, each as a JSON array of cells. A row lacks the columns that
@@ -112,7 +113,7 @@ impl CsvTable {
         Ok(self.rows.write_all(b"\n")?)
     }
 
-    fn finish(self, out: &mut dyn Write) -> io::Result<()> {
+    fn finish(mut self, out: &mut dyn Write) -> io::Result<()> {
         let mut header: Vec<_> = self.columns.keys().cloned().collect();
         header.sort_by_key(|name| self.columns[name]);
         if header.is_empty() {
@@ -120,35 +121,46 @@ impl CsvTable {
         }
 
         // `import` detects the format and delimiter from the header, so quote the header if a name
-        // could mislead that detection.
+        // could mislead that detection. `import` also removes spaces around names without quotes.
         let is_misleading = |name: &String| {
             name.trim_start().starts_with(['{', '[', '#', '\u{feff}'])
                 || name.bytes().any(|byte| DELIMITERS.contains(&byte))
         };
-        let quotes = match self.delimiter == b',' && header.iter().any(is_misleading) {
-            true => QuoteStyle::Always,
-            false => self.quotes,
-        };
-        out.write_all(&csv_row(&header_cells(&header), self.delimiter, quotes)?)?;
+        let is_padded = |name: &String| name.trim_matches(' ') != name;
+        let needs_quotes = header.iter().any(is_padded)
+            || (self.delimiter == b',' && header.iter().any(is_misleading));
+        out.write_all(&self.encode(&header_cells(&header), needs_quotes)?)?;
 
-        let mut rows = self.rows.into_inner()?;
-        rows.rewind()?;
+        self.rows.rewind()?;
+        let rows = std::mem::replace(self.rows.get_mut(), SpooledTempFile::new(0));
         for line in BufReader::new(rows).lines() {
             let mut row: Vec<String> = serde_json::from_str(&line?)?;
             row.resize(header.len(), String::new());
-            out.write_all(&csv_row(&row, self.delimiter, self.quotes)?)?;
+            // `import` skips a row that consists only of delimiters.
+            let is_empty = row.iter().all(String::is_empty);
+            out.write_all(&self.encode(&row, is_empty)?)?;
         }
         Ok(())
     }
-}
 
-/// Encodes one CSV or TSV row. The caller writes the row with a single call, because the writer
-/// that escapes text for a terminal needs whole characters.
-fn csv_row(cells: &[String], delimiter: u8, quotes: QuoteStyle) -> io::Result<Vec<u8>> {
-    let mut writer = csv::WriterBuilder::new()
-        .delimiter(delimiter)
-        .quote_style(quotes)
-        .from_writer(Vec::new());
-    writer.write_record(cells)?;
-    writer.into_inner().map_err(csv::IntoInnerError::into_error)
+    /// Encodes one row, with quotes around all cells if `needs_quotes` is set and the format has
+    /// quotes. The caller writes the row with a single call, because the writer that escapes text
+    /// for a terminal needs whole characters.
+    fn encode(&self, cells: &[String], needs_quotes: bool) -> io::Result<Vec<u8>> {
+        let quotes = match self.quotes {
+            QuoteStyle::Necessary if needs_quotes => QuoteStyle::Always,
+            quotes => quotes,
+        };
+        let mut writer = csv::WriterBuilder::new()
+            .delimiter(self.delimiter)
+            .quote_style(quotes)
+            .from_writer(Vec::new());
+
+        for cell in cells {
+            let text = if self.is_verbatim { cell.into() } else { escape(cell) };
+            writer.write_field(text.as_bytes())?;
+        }
+        writer.write_record(None::<&[u8]>)?;
+        writer.into_inner().map_err(csv::IntoInnerError::into_error)
+    }
 }

@@ -20,6 +20,10 @@ pub(super) struct RecordOptions {
     /// Add the sort key to each record, as this field
     #[arg(long, value_name = "FIELD", requires = "format")]
     sk_field: Option<String>,
+    /// In CSV and TSV, write text that a spreadsheet would run as a formula unchanged, for a
+    /// program that reads the file. By default such text gets the prefix "' ", which import removes
+    #[arg(long, requires = "format")]
+    verbatim: bool,
 }
 
 impl RecordOptions {
@@ -47,7 +51,7 @@ impl<'a> Conversion<'a> {
         Some(Self {
             options,
             format,
-            writer: RecordWriter::new(format),
+            writer: RecordWriter::new(format, options.verbatim),
             expiring: 0,
         })
     }

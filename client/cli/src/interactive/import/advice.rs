@@ -4,9 +4,9 @@
 use super::{Existing, Import};
 use crate::connection::ConnectionOptions;
 use crate::output::quoted;
-use crate::records::{Fault, RecordFormat, TextEncoding};
+use crate::records::{Fault, RecordFormat};
 use clap::ValueEnum;
-use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
+use encoding_rs::{Encoding, UTF_8, UTF_16LE, WINDOWS_1252};
 use futures_util::{StreamExt, TryStreamExt};
 use k2v_client::Bucket;
 use std::collections::BTreeSet;
@@ -22,6 +22,11 @@ const ARRAYS_LISTED_MAX: usize = 5;
 const PARTITIONS_COMPARED_MAX: usize = 10_000;
 
 const JQ_ROUNDS: &str = "Before version 1.7, jq rounds numbers of more than 15 digits.";
+
+const PACKED: &str = "Unpack a compressed file first, and save a workbook as CSV.";
+
+const OTHER_FIELD: &str = "Name one of these fields, or a nested field by a path such as user.id. \
+    If a table has its header further down, name that line with --header-line.";
 
 /// What part of the file was imported before an error. Determines whether a suggested command that
 /// reads the file differently could conflict with items already in the bucket.
@@ -42,8 +47,8 @@ pub(super) struct Advice {
     /// The connection options that the user gave. Suggested commands repeat them, because they
     /// could otherwise write to a different bucket.
     connection: ConnectionOptions,
-    encoding: TextEncoding,
-    /// Shell commands, such as `gunzip -c`, through which the suggested command pipes the file
+    encoding: &'static Encoding,
+    /// Shell commands, such as `jq -c .`, through which the suggested command pipes the file
     /// before importing it.
     filters: Vec<String>,
     /// The keys of existing partitions, which must not be suggested as a new partition to import
@@ -56,13 +61,13 @@ impl Advice {
         Self {
             import: import.clone(),
             connection,
-            encoding: TextEncoding::Assumed,
+            encoding: UTF_8,
             filters: Vec::new(),
             taken: BTreeSet::new(),
         }
     }
 
-    pub(super) fn with_encoding(self, encoding: TextEncoding) -> Self {
+    pub(super) fn with_encoding(self, encoding: &'static Encoding) -> Self {
         Self { encoding, ..self }
     }
 
@@ -81,16 +86,15 @@ impl Advice {
     pub(super) fn remedy(&self, fault: &Fault, imported: Imported) -> Option<String> {
         let has_items = imported != Imported::Nothing;
         Some(match fault {
-            Fault::Packed { filter, .. } => self.piped(filter).offer("Convert it while importing"),
-            Fault::UnmarkedUtf16(encoding) => {
-                self.decoded(Some(encoding)).offer("Name its encoding")
-            }
-            Fault::WrongEncoding(_) | Fault::NotUtf16 => {
-                self.decoded(None).offer("Leave out the encoding")
-            }
-            Fault::NotText => self.for_encoding(imported)?,
-            Fault::Comments(lines) => self.for_comments(*lines),
-            Fault::DelimiterLine => self.piped_as_text("tail -n +2").offer("Leave it out"),
+            Fault::ZeroByte => self.decoded(Some(UTF_16LE)).offer(&format!(
+                "{PACKED} For UTF-16 without a byte order mark, name utf-16be or"
+            )),
+            Fault::NotText => self.for_encoding(imported),
+            Fault::Title { title, header } => [
+                self.with_header(*header).offer(&format!("If line {header} names the fields")),
+                self.with_header(*title).offer(&format!("If line {title} does")),
+            ]
+            .join("\n"),
             Fault::UnclearDelimiter(delimiters) => self.for_delimiters(delimiters),
             Fault::UnclearQuote { has_tabs } => self.for_quotes(*has_tabs),
             Fault::RowLength { cells, names } if cells < names => self
@@ -105,12 +109,13 @@ impl Advice {
                 );
                 self.through_jq(".").offer_rereading(&purpose, has_items)
             }
-            Fault::NoKey {
+            Fault::NoField {
                 field,
-                nested: Some(path),
+                similar: Some(path),
                 ..
             } => self.for_path(field, path),
-            Fault::NoKey { .. } => self.for_numbers(has_items),
+            Fault::NoField { .. } => OTHER_FIELD.to_owned(),
+            Fault::NoKey(_) => self.for_numbers(has_items),
             Fault::Repeated { .. } => format!(
                 "Choose fields that differ in each record, or add --existing merge to keep all as \
                  concurrent values.\n{}",
@@ -185,32 +190,21 @@ impl Advice {
         ))
     }
 
-    fn for_encoding(&self, imported: Imported) -> Option<String> {
-        let finding = match self.encoding {
-            TextEncoding::Assumed => "It is not UTF-8, so",
-            TextEncoding::Apparent => {
-                "Most of it is UTF-8, which another encoding would garble. If that is only chance,"
+    fn for_encoding(&self, imported: Imported) -> String {
+        let finding = match imported {
+            Imported::Nothing => format!("{PACKED} If the file is text,"),
+            Imported::Ascii => "If the file is in another encoding,".to_owned(),
+            Imported::OtherText => {
+                "Another encoding would change the text of earlier records. If they are wrong,".to_owned()
             }
-            TextEncoding::Known(_) if self.import.encoding.is_some() => "If --encoding is wrong,",
-            // The encoding came from a byte order mark, so there is no other encoding to suggest.
-            TextEncoding::Known(_) => return None,
         };
         let purpose = format!(
-            "{finding} name its encoding. Common ones are windows-1250 (Central Europe), \
-             windows-1251 (Cyrillic), shift_jis, gbk and, for Western languages"
+            "{finding} name its encoding, unless a byte order mark does. Common ones are \
+             windows-1250 (Central Europe), windows-1251 (Cyrillic), shift_jis, gbk and, for \
+             Western languages"
         );
         let decoded = self.decoded(Some(WINDOWS_1252));
-        Some(decoded.offer_rereading(&purpose, imported == Imported::OtherText))
-    }
-
-    fn for_comments(&self, lines: usize) -> String {
-        let without = self.piped_as_text(&format!("tail -n +{}", lines + 1));
-        let as_header = self.in_format(RecordFormat::Csv);
-        [
-            without.offer("If the header follows the comments"),
-            as_header.offer("If the first line is the header"),
-        ]
-        .join("\n")
+        decoded.offer_rereading(&purpose, imported == Imported::OtherText)
     }
 
     fn for_single_name(&self, has_items: bool) -> String {
@@ -223,7 +217,7 @@ impl Advice {
                 "If the file has one column, and its commas are part of the text",
                 has_items && is_quoted,
             ),
-            self.piped_as_text("tail -n +2")
+            self.with_header(records.header_line.unwrap_or(1) + 1)
                 .offer_rereading("If the first line is a title", has_items),
         ]
         .join("\n")
@@ -266,13 +260,13 @@ impl Advice {
     fn for_path(&self, field: &str, path: &str) -> String {
         let nested = self.changed(|import| {
             let records = &mut import.records;
-            for option in [&mut records.pk_field, &mut records.sk_field] {
+            for option in [&mut records.pk_field, &mut records.sk_field, &mut records.value_field] {
                 if option.as_deref() == Some(field) {
                     *option = Some(path.to_owned());
                 }
             }
         });
-        nested.offer("A path names a field within a field")
+        nested.offer("If you mean this field")
     }
 
     fn for_numbers(&self, has_items: bool) -> String {
@@ -330,6 +324,10 @@ impl Advice {
         })
     }
 
+    fn with_header(&self, line: u64) -> Self {
+        self.changed(|import| import.records.header_line = Some(line))
+    }
+
     fn decoded(&self, encoding: Option<&'static Encoding>) -> Self {
         self.changed(|import| import.encoding = encoding)
     }
@@ -343,13 +341,11 @@ impl Advice {
     /// Returns a variant of the command that pipes the file through `filter`, a shell command that
     /// needs UTF-8. Inserts `iconv` before the filter if the file has another encoding.
     fn piped_as_text(&self, filter: &str) -> Self {
-        match self.encoding {
-            TextEncoding::Known(encoding) if encoding != UTF_8 => self
-                .decoded(None)
-                .piped(&format!("iconv -f {} -t UTF-8", encoding.name()))
-                .piped(filter),
-            _ => self.piped(filter),
+        if self.encoding == UTF_8 {
+            return self.piped(filter);
         }
+        let iconv = format!("iconv -f {} -t UTF-8", self.encoding.name());
+        self.decoded(None).piped(&iconv).piped(filter)
     }
 
     fn through_jq(&self, program: &str) -> Self {
@@ -413,8 +409,11 @@ impl Advice {
             option("pk-field", records.pk_field),
             option("sk-field", records.sk_field),
             flag("sk-row-number", records.sk_row_number),
+            option("value-field", records.value_field),
             option("format", records.format.as_ref().and_then(name_of)),
             option("delimiter", delimiter),
+            option("header-line", records.header_line.map(|line| line.to_string())),
+            flag("verbatim", records.verbatim),
             flag("allow-short-rows", records.allow_short_rows),
             option("encoding", encoding),
             option("existing", existing.as_ref().and_then(name_of)),

@@ -15,7 +15,7 @@ use crate::records::{Fault, Input, Place, ReadError};
 use crate::session::Session;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
-use encoding_rs::Encoding;
+use encoding_rs::{Encoding, UTF_8};
 use indicatif::ProgressBar;
 use k2v_client::{BatchInsert, BatchRead, Bucket, Item, ItemLimits, Value};
 use k2v_copy::{Change, OnRefusal, Refusal, ValueSet, WriteFailure, Writer, read_all};
@@ -30,9 +30,10 @@ use std::io::{self, IsTerminal, Read};
 /// several lines, each line is imported, in order.
 ///
 /// With --sk-field or --sk-row-number, the file contains records: CSV, TSV, JSON lines or a JSON
-/// array. Each record is stored as a JSON object. In CSV and TSV, the first row names the fields,
-/// and every cell is stored as text. In TSV, a cell that begins with a quote requires --format
-/// tsv-plain or tsv-quoted. A record that repeats a key is invalid, unless --existing is merge.
+/// array. Each record is stored as a JSON object, unless --value-field is given. In CSV and TSV, a
+/// header names the fields, and every cell is stored as text. In TSV, a cell that begins with a
+/// quote requires --format tsv-plain or tsv-quoted. A record that repeats a key is invalid, unless
+/// --existing is merge.
 ///
 /// Existing items are compared first and skipped if they are equal. An import is therefore
 /// idempotent, and an interrupted import resumes when it is run again.
@@ -173,13 +174,13 @@ impl Import {
 
         let globals = &session.globals;
         let advice = Advice::new(&self, globals.options.or_short(&globals.short));
-        let input = Input::new(Box::new(bar.wrap_read(file)), self.encoding)
-            .map_err(|error| self.unreadable(error, &advice, Imported::Nothing))?;
+        let input = Input::new(Box::new(bar.wrap_read(file)), self.encoding.unwrap_or(UTF_8))
+            .map_err(Failure::io(format!("read {}", self.name())))?;
         let advice = advice.with_encoding(input.encoding());
         if !self.records.are_given() {
             expect_export(&input, &advice)?;
         }
-        let source = Source::open(input, &self.records)
+        let mut source = Source::open(input, &self.records)
             .map_err(|error| self.unreadable(error, &advice, Imported::Nothing))?;
 
         // Only `--sk-field` needs a duplicate check, because row numbers are unique. With
@@ -213,8 +214,11 @@ impl Import {
             skipped: Skipped::default(),
         };
 
-        let done = run.read(source).await;
+        let done = run.read(&mut source).await;
         run.bar.finish_and_clear();
+        if let Some(omissions) = source.omissions() {
+            run.session.terminal.remark(&omissions);
+        }
         run.report(done)
     }
 
@@ -235,7 +239,7 @@ impl Import {
 }
 
 impl Run<'_> {
-    async fn read(&mut self, mut source: Source<'_>) -> Result<(), Failure> {
+    async fn read(&mut self, source: &mut Source<'_>) -> Result<(), Failure> {
         loop {
             match source.read() {
                 Ok(Some((place, line))) => self.take(place, line).await?,
@@ -276,7 +280,7 @@ impl Run<'_> {
         // If no record has been imported yet, these errors probably affect every record, so do not
         // suggest `--skip-errors`.
         let is_general =
-            matches!(fault, Fault::NoKey { .. } | Fault::Unclosed) && self.places.is_empty();
+            matches!(fault, Fault::NoField { .. } | Fault::NoKey(_) | Fault::Unclosed) && self.places.is_empty();
         if !is_general {
             hints.push(self.advice.skipping());
         }
@@ -561,7 +565,7 @@ fn open(path: &str) -> Result<(Box<dyn Read>, Option<u64>), Failure> {
 /// The maximum number of items in a `Group`, which is compared with the bucket as one batch.
 const ITEMS_MAX: usize = 500;
 
-/// The total size of values at which a `Group` is full and is compared with the bucket.
+/// The total size of keys and values at which a `Group` is full and is compared with the bucket.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// A batch of input items with distinct keys, which are compared with the bucket and written
@@ -583,6 +587,7 @@ impl Group {
             .filter_map(Value::data)
             .map(Bytes::len)
             .sum::<usize>();
+        self.bytes += line.pk.len() + line.sk.len();
         self.keys.insert((line.pk.clone(), line.sk.clone()));
         self.lines.push(line);
         self.places.push(place);

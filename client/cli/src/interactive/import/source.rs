@@ -4,7 +4,7 @@
 use crate::failure::Failure;
 use crate::output::{Line, printable};
 use crate::records::{
-    Fault, Input, Lines, Place, ReadError, ReadOptions, Record, RecordFormat, RecordReader,
+    Fault, Input, Lines, Place, ReadError, ReadOptions, Record, RecordFormat, RecordReader, has_too_many_values,
 };
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args};
@@ -31,6 +31,10 @@ pub(super) struct RecordOptions {
     /// Use each record's number in the file as its sort key, starting at 0000000001
     #[arg(long)]
     pub(super) sk_row_number: bool,
+    /// Store only this field as the value, instead of the whole record: a string as its text, and
+    /// anything else as JSON
+    #[arg(long, value_name = "FIELD", requires = "sort")]
+    pub(super) value_field: Option<String>,
     /// The format of the file [default: jsonl if it begins with a brace, json with a bracket,
     /// otherwise CSV or TSV]
     #[arg(long, value_enum, requires = "sort")]
@@ -38,6 +42,14 @@ pub(super) struct RecordOptions {
     /// The character between the cells of CSV [default: a comma, semicolon or |, whichever fits]
     #[arg(long, value_name = "CHARACTER", requires = "sort", value_parser = delimiter)]
     pub(super) delimiter: Option<u8>,
+    /// The line of a table that names the fields; the lines above it are skipped [default: the
+    /// first row, or a row below a title that names the key fields]
+    #[arg(long, value_name = "N", requires = "sort", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(super) header_line: Option<u64>,
+    /// Read a table exactly as it is: keep empty rows, spaces around names and cells, and the prefix
+    /// "' " that export puts before formulas
+    #[arg(long, requires = "sort")]
+    pub(super) verbatim: bool,
     /// Pad rows that are shorter than the header with empty cells
     #[arg(long, requires = "sort")]
     pub(super) allow_short_rows: bool,
@@ -53,6 +65,9 @@ impl RecordOptions {
         if self.delimiter.is_some() && !matches!(self.format, None | Some(RecordFormat::Csv)) {
             return Err(Failure::usage("--delimiter is only for --format csv"));
         }
+        if self.header_line.is_some() && self.format.is_some_and(|format| !format.is_table()) {
+            return Err(Failure::usage("--header-line is only for CSV and TSV"));
+        }
         Ok(())
     }
 
@@ -65,8 +80,11 @@ impl RecordOptions {
             Some(field) => record.key(field)?,
             None => format!("{number:0NUMBER_DIGITS$}"),
         };
-        let value = Value::Data(record.to_json().into());
-        Ok(Line::of_values(&pk, sk, vec![(value, None)]))
+        let data = match &self.value_field {
+            Some(field) => record.value(field)?.into_bytes(),
+            None => record.to_json(),
+        };
+        Ok(Line::of_values(&pk, sk, vec![(Value::Data(data.into()), None)]))
     }
 }
 
@@ -94,23 +112,32 @@ pub(super) enum Source<'a> {
 impl<'a> Source<'a> {
     pub(super) fn open(input: Input, options: &'a RecordOptions) -> Result<Self, ReadError> {
         if !options.are_given() {
-            return Ok(Self::Export(Lines::new(input)));
+            return Ok(Self::Export(Lines::of_export(input)));
         }
-        let fields = options.pk_field.iter().chain(&options.sk_field);
+        let fields = [&options.pk_field, &options.sk_field, &options.value_field];
         let reading = ReadOptions {
             format: options.format,
             delimiter: options.delimiter,
+            header_line: options.header_line,
             allows_short_rows: options.allow_short_rows,
-            // With `--sk-field`, blank lines can be skipped: they have no key, and no key depends
-            // on row numbers.
-            skips_blank_lines: options.sk_field.is_some(),
-            key_fields: fields.map(String::as_str).collect(),
+            is_verbatim: options.verbatim,
+            needs_keys: options.sk_field.is_some(),
+            fields: fields.into_iter().flatten().map(String::as_str).collect(),
         };
         Ok(Self::Records {
             reader: RecordReader::open(input, &reading)?,
             options,
             count: 0,
         })
+    }
+
+    /// Returns a notice for the user if parts of a table were left out.
+    pub(super) fn omissions(&self) -> Option<String> {
+        let Self::Records { reader, .. } = self else {
+            return None;
+        };
+        let omissions = reader.omissions().join(", ");
+        (!omissions.is_empty()).then(|| format!("left out, because --verbatim is not given: {omissions}"))
     }
 
     pub(super) fn read(&mut self) -> Result<Option<(Place, Line)>, ReadError> {
@@ -132,6 +159,9 @@ impl<'a> Source<'a> {
 }
 
 fn parse(text: &[u8]) -> Result<Line, Fault> {
+    if has_too_many_values(text) {
+        return Err("is not an exported item (it has too many values)".into());
+    }
     let line: Line = serde_json::from_slice(text).map_err(|error| {
         // Escape the message, because the parser copies the names of unknown fields from the input
         // verbatim.

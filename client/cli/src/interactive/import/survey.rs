@@ -2,9 +2,8 @@
 //! start of the input to suggest commands that would import it.
 
 use super::advice::{Advice, Imported};
-use crate::encoding::without_mark;
 use crate::failure::Failure;
-use crate::records::{Fault, Input, ReadError, ReadOptions, Record, RecordReader, field_list};
+use crate::records::{Fault, Input, ReadError, ReadOptions, Record, RecordReader, field_list, without_mark};
 use std::collections::BTreeSet;
 
 const OTHER_KEYS: &str = "`--sk-field FIELD` takes the sort key from any field that differs in each record, \
