@@ -39,6 +39,7 @@ from .._arguments import OMITTED, Duration, Never, Omitted, check, elements, spa
 from .._blocking import as_method
 from . import _in_thread
 from ._namespace import apply, digest, path, read
+from ._stored_types import check_types
 
 PIECE_BYTES = 512 << 10
 """The size of the pieces into which a large record is split: half of the largest value that a node accepts
@@ -56,7 +57,8 @@ class TroupeSaver(BaseCheckpointSaver[str]):
 
     Savers with different values of `name` share no threads. With `expires_in`, a thread expires as a whole, between 1
     and 1.5 times that long after its last write. The default `serde` deserializes only the types that LangGraph lists
-    as safe, so that stored bytes cannot run code.
+    as safe, so that stored bytes cannot run code. Reading a checkpoint raises `TypeError` if it contains an instance of
+    another class, until that class is allowed.
     """
 
     def __init__(
@@ -295,7 +297,9 @@ class TroupeSaver(BaseCheckpointSaver[str]):
         head, first = (item.value() or b"").split(b"\n", 1)
         kind, parts = json.loads(head)
         rest = (part.values[0] for part in self._require(item.partition_key, parts).values())
-        return self.serde.loads_typed((kind, b"".join([first, *rest])))
+        data = b"".join([first, *rest])
+        check_types(self.serde, kind, data)
+        return self.serde.loads_typed((kind, data))
 
     def _require(self, partition_key: str, sort_keys: Iterable[str]) -> dict[str, Item]:
         wanted = [*sort_keys]
