@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::sync::mpsc;
 use std::time::Duration;
-use troupe_harness::{Node, Process, dev_command, troupe, unique};
+use troupe_harness::{Home, Node, Process, dev_command, troupe, unique};
 
 const WRITES: usize = 10_000;
 const KEYS: usize = 400;
@@ -179,7 +179,7 @@ fn a_watch_prints_a_table_and_runs_a_command_for_each_change() {
         "{first}"
     );
     binary.ok("put pk b2 x");
-    let second = lines.next().unwrap();
+    let second = lines.find(|line| *line != first).unwrap();
     assert!(
         second.starts_with("change pk b2 {") && second.ends_with("\"v\":[\"eA==\"]}"),
         "{second}"
@@ -190,5 +190,38 @@ fn a_watch_prints_a_table_and_runs_a_command_for_each_change() {
     assert!(
         refused.code != 0 && refused.err.contains("leave --since out"),
         "{refused:?}"
+    );
+}
+
+#[test]
+fn a_failed_command_runs_again_with_the_newest_state_of_its_item() {
+    let home = Home::new();
+    let binary = Binary::shared("watch-retries").inside(home.path());
+    binary.ok("set-many pk a old b old");
+    let command = r#"read -r line; test -e up && up=true || up=false; echo "$up $line"; $up"#;
+    let mut watch = binary.start(&["watch", "pk", "--exec", command]);
+    let lines = BufReader::new(watch.child.stdout.take().unwrap()).lines();
+    let mut attempts = lines.map(|line| {
+        let line = line.unwrap();
+        let (has_succeeded, event) = line.split_once(' ').unwrap();
+        let event: serde_json::Value = serde_json::from_str(event).unwrap();
+        let state = [&event["sk"], &event["v"][0]].map(|text| text.as_str().unwrap().to_owned());
+        (has_succeeded == "true", state)
+    });
+    let state = |sk: &str, value| [sk.to_owned(), base64_of(value)];
+
+    attempts
+        .find(|(_, seen)| *seen == state("b", "old"))
+        .unwrap();
+    binary.ok("set pk b new");
+    attempts
+        .find(|(_, seen)| *seen == state("b", "new"))
+        .unwrap();
+    home.write("up", "");
+
+    let done = attempts.filter_map(|(has_succeeded, seen)| has_succeeded.then_some(seen));
+    assert_eq!(
+        BTreeSet::from_iter(done.take(2)),
+        [state("a", "old"), state("b", "new")].into()
     );
 }

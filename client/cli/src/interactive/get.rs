@@ -1,15 +1,16 @@
 //! `get`, `get-many`, `take` and `pop`: commands that print the values of items. `take` and `pop`
 //! also delete the items.
 
+use super::import::{Existing, Plan, plan};
 use super::{conflict, parse_duration};
 use crate::failure::Failure;
 use crate::filter::Span;
-use crate::output::{Format, Line, Listing, describe, key, readable};
+use crate::output::{Format, Line, Listing, count, describe, key, readable, text::printable_json};
 use crate::session::Session;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
-use k2v_client::{Entry, Item, Taken, Value};
+use k2v_client::{BatchRead, Bucket, Entry, Error, Item, Taken, Value};
 use k2v_copy::with_expiry;
 use std::time::Duration;
 
@@ -153,15 +154,16 @@ impl Pop {
             .pop(self.sk)
             .await
             .map_err(Failure::write)?;
-        print(session, format, &self.pk, Vec::from_iter(taken))
+        print(session, format, &self.pk, Vec::from_iter(taken)).await
     }
 }
 
 /// Print and delete the first items of a range
 ///
 /// Each value goes to at most one caller, even if many run concurrently. The exit code is 3 if
-/// there is nothing to take. After exit code 6 or 7, or an interruption, an item may have been
-/// deleted although no caller received it. Use `work` if no job may be lost.
+/// there is nothing to take. Items that cannot be printed are put back. After exit code 6 or 7, or
+/// an interruption, an item may have been deleted although no caller received it. Use `work` if no
+/// job may be lost.
 ///
 /// A value is printed as `get` prints it, and concurrent values are separated by a line feed. With
 /// --limit, the items are printed as JSON lines, which `import` can read.
@@ -206,7 +208,7 @@ impl Take {
             .take_waiting(&range, self.wait)
             .await
             .map_err(Failure::write)?;
-        print(session, format, &self.pk, taken)
+        print(session, format, &self.pk, taken).await
     }
 }
 
@@ -219,7 +221,9 @@ fn lossless(format: Format) -> Result<Format, Failure> {
     Ok(format)
 }
 
-fn print(
+/// Prints the `taken` items of the partition `pk`. If the output fails, puts back the items that it
+/// has not completely accepted.
+async fn print(
     session: &mut Session,
     format: Format,
     pk: &str,
@@ -228,25 +232,72 @@ fn print(
     if taken.is_empty() {
         return Err(Failure::NotFound("there is nothing to take".into()));
     }
-    if format == Format::Raw {
-        let values: Vec<&[u8]> = taken
-            .iter()
-            .flat_map(|item| &item.values)
-            .map(|data| &data[..])
-            .collect();
-        return print_data(session, &values.join(&b'\n'));
-    }
+    let lines = taken.into_iter().map(|item| {
+        let values = item.values.into_iter().map(Value::Data).collect();
+        Line::of_values(pk, item.sort_key, with_expiry(values, &item.expires))
+    });
+    let lines: Vec<_> = lines.collect();
 
-    let mut listing = Listing::new::<Line>(format);
-    for Taken {
-        sort_key,
-        values,
-        expires,
-        ..
-    } in taken
-    {
-        let values = with_expiry(values.into_iter().map(Value::Data).collect(), &expires);
-        listing.push(&mut session.out, &Line::of_values(pk, sort_key, values))?;
+    // A reader can use each JSON line alone, but the other formats only as a whole.
+    let unit = if format == Format::Jsonl {
+        1
+    } else {
+        lines.len()
+    };
+    for (index, chunk) in lines.chunks(unit).enumerate() {
+        if let Err(failure) = print_whole(session, format, chunk) {
+            session.out.discard();
+            let unprinted = &lines[index * unit..];
+            return Err(put_back(&session.persistent_bucket()?, unprinted, &failure).await);
+        }
     }
-    listing.finish(&mut session.out)
+    Ok(())
+}
+
+fn print_whole(session: &mut Session, format: Format, lines: &[Line]) -> Result<(), Failure> {
+    if format == Format::Raw {
+        let values = lines
+            .iter()
+            .flat_map(|line| &line.v)
+            .filter_map(Value::data);
+        let values: Vec<&[u8]> = values.map(|data| &data[..]).collect();
+        print_data(session, &values.join(&b'\n'))?;
+    } else {
+        let mut listing = Listing::new::<Line>(format);
+        for line in lines {
+            listing.push(&mut session.out, line)?;
+        }
+        listing.finish(&mut session.out)?;
+    }
+    session.out.flush()
+}
+
+/// Stores `lines` again after the output has failed with `cause`, and returns the command's error.
+/// If the server does not store them, that error contains the lines.
+async fn put_back(bucket: &Bucket, lines: &[Line], cause: &Failure) -> Failure {
+    let items = count(lines.len() as u64, "item");
+    let Err(error) = merge(bucket, lines).await else {
+        return Failure::other(format!("{cause}; {items} put back"));
+    };
+
+    let json = lines.iter().flat_map(serde_json::to_string);
+    let json: String = json
+        .map(|line| format!("\n  {}", printable_json(&line)))
+        .collect();
+    Failure::other(format!("{cause}; {items} could not be put back: {error}")).with_hint(format!(
+        "Pass these lines to `k2v-cli import --existing merge`:{json}"
+    ))
+}
+
+/// Writes `lines` as `import --existing merge` does, which keeps a value that was written meanwhile.
+async fn merge(bucket: &Bucket, lines: &[Line]) -> Result<(), Error> {
+    for line in lines {
+        let query = BatchRead::item(&line.pk, &line.sk).tombstones();
+        let pages = bucket.read_batch(&[query]).await?;
+        let held = pages.iter().flat_map(|page| &page.items).next();
+        if let Plan::Write(writes) = plan(line, held.map(|entry| &entry.item), Existing::Merge) {
+            bucket.insert_batch(&writes).await?;
+        }
+    }
+    Ok(())
 }

@@ -18,6 +18,7 @@ pub(crate) mod rm;
 pub(crate) mod watch;
 pub(crate) mod write;
 
+mod failed_events;
 #[cfg(unix)]
 mod supervisor;
 mod value_source;

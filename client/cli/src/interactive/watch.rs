@@ -1,10 +1,12 @@
 //! `watch`: prints the current content of a partition, and then every change.
 
+use super::failed_events::FailedEvents;
 use crate::failure::{Failure, Sentence};
 use crate::filter::Span;
 use crate::output::{Cell, Column, Format, Line, Out, Row, Table, key, style};
 use crate::session::Session;
 use crate::shell;
+use crate::terminal::Terminal;
 use clap::Args;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
@@ -13,6 +15,7 @@ use serde::Serialize;
 use serde_json::json;
 use std::io::{self, Write};
 use std::process::Stdio;
+use tokio::time::Instant;
 
 /// Show the content of a partition, then every change
 ///
@@ -32,8 +35,9 @@ pub(crate) struct Watch {
     #[command(flatten)]
     span: Span,
     /// Run this shell command for each item in turn instead of printing it. It reads the JSON line;
-    /// K2V_EVENT, K2V_PARTITION_KEY and K2V_SORT_KEY are set. A failure is reported, and the watch
-    /// continues
+    /// K2V_EVENT, K2V_PARTITION_KEY and K2V_SORT_KEY are set. If it fails, the watch continues, and
+    /// runs it again for that item until it succeeds or the item changes. While 100 items are
+    /// waiting for that, no further changes are read
     #[arg(short = 'x', long, value_name = "COMMAND", value_parser = shell::parse_line)]
     exec: Option<String>,
     /// Resume an earlier watch from the marker that it printed: no snapshot, only the changes since
@@ -68,11 +72,20 @@ impl Watch {
 
         let mut events = self.events(&bucket, remark).await;
         let mut event = "change";
-        while let Some(received) = events
-            .try_next()
-            .await
-            .map_err(|error| explain(error, self.since.is_some()))?
-        {
+        let mut failed = FailedEvents::default();
+        loop {
+            let received = tokio::select! {
+                Some((event, failures)) = failed.next() => {
+                    self.execute(event, failures, &mut failed, terminal);
+                    continue;
+                }
+                received = events.try_next(), if !failed.is_full() => received,
+            };
+            let received = received.map_err(|error| explain(error, self.since.is_some()))?;
+            let Some(received) = received else {
+                return Ok(());
+            };
+
             match received {
                 Received::Reset { reason, .. } => {
                     event = "snapshot";
@@ -95,12 +108,7 @@ impl Watch {
                         event,
                         line: Line::new(&self.pk, entry),
                     };
-                    if let Some(command) = &self.exec
-                        && let Err(failure) = tokio::task::block_in_place(|| run(command, &event))
-                    {
-                        terminal.error(&failure.to_string());
-                    }
-
+                    failed.supersede(&event.line.sk);
                     match format {
                         Some(Format::Table) => table.push(&mut session.out, event.cells())?,
                         // A watch never ends, so it cannot be a single JSON document.
@@ -108,6 +116,7 @@ impl Watch {
                         Some(Format::Raw) => session.out.line(&event.line.raw())?,
                         None => {}
                     }
+                    self.execute(event, 0, &mut failed, terminal);
                 }
                 Received::Ready => event = "change",
                 // Print markers only after the snapshot is complete. A watch that resumed in the
@@ -124,7 +133,17 @@ impl Watch {
                 _ => {}
             }
         }
-        Ok(())
+    }
+
+    /// Runs the command of `--exec` for `event`, if that option is given. If the command fails, adds
+    /// the event to `failed`. `failures` is the number of earlier attempts for this event.
+    fn execute(&self, event: Event, failures: u32, failed: &mut FailedEvents, terminal: Terminal) {
+        if let Some(command) = &self.exec
+            && let Err(failure) = tokio::task::block_in_place(|| run(command, &event))
+        {
+            let seconds = failed.add(event, failures, Instant::now()).as_secs();
+            terminal.error(&format!("{failure}; trying again in {seconds} s"));
+        }
     }
 
     /// Opens the stream of watch events, resuming from `--since` if given. Calls `remark` for each

@@ -139,6 +139,12 @@ impl Out {
         Untrusted(self)
     }
 
+    /// Drops the buffered bytes after a failed write, so that the final flush does not print them.
+    pub(crate) fn discard(&mut self) {
+        let failed = std::mem::replace(&mut self.writer, BufWriter::new(io::stdout()));
+        drop(failed.into_parts());
+    }
+
     pub(crate) fn flush(&mut self) -> Result<(), Failure> {
         self.writer.flush().map_err(Failure::output)
     }
