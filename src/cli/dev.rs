@@ -16,6 +16,7 @@ use troupe_admin::Build;
 use troupe_base::whole_file;
 use troupe_config::{Config, environment};
 use troupe_node::{Node, reachable};
+use troupe_shell_word::quoted;
 
 #[derive(Debug, Args)]
 pub(super) struct DevArgs {
@@ -177,15 +178,4 @@ fn exports(
         quoted(&file.display().to_string())
     );
     text
-}
-
-/// Quotes `word` for a POSIX shell, unless it contains only safe characters.
-pub(super) fn quoted(word: &str) -> String {
-    if word
-        .bytes()
-        .all(|byte| byte.is_ascii_alphanumeric() || b"-_.:/".contains(&byte))
-    {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }

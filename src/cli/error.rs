@@ -9,6 +9,7 @@ use troupe_control::NameError;
 use troupe_garage::GarageError;
 use troupe_node::NodeError;
 use troupe_node::identity::IdentityError;
+use troupe_shell_word::quoted;
 use troupe_store::DAMAGE_ADVICE;
 use troupe_transport::PeerAddr;
 
@@ -97,7 +98,7 @@ pub(super) enum CliError {
     },
     #[error(
         "{dir} belongs to the user {owner}, and this process runs as {user}: {source}. Run it as the owner, or hand the folder \
-         over with `chown -R {user} {dir}`", dir = .dir.display()
+         over with `chown -R {user} {word}`", dir = .dir.display(), word = quoted(&.dir.to_string_lossy())
     )]
     OtherOwner {
         dir: PathBuf,
@@ -132,7 +133,7 @@ pub(super) enum CliError {
     NoPermission(&'static str),
     #[error("key {key} has permissions on {count} buckets: name one with --bucket")]
     WhichBucket { key: String, count: usize },
-    #[error("key {key} cannot delegate this: {reason}. See `troupe key info {key}`")]
+    #[error("key {key} cannot delegate this: {reason}. See `troupe key info {}`", quoted(.key))]
     CannotDelegate { key: String, reason: &'static str },
     #[error("no node's id begins with `{0}`; `troupe status` lists them")]
     NoSuchNode(String),

@@ -1,7 +1,6 @@
 use super::bucket::{or_none, permission_text};
 use super::client::Client;
 use super::delegation::{DelegateArgs, RevokeArgs, delegate, revoke};
-use super::dev::quoted;
 use super::error::CliError;
 use super::expiration::{Expiration, NewExpiration, delete_all, expiration_text};
 use super::limit_args::LimitArgs;
@@ -18,6 +17,7 @@ use troupe_admin::model::{
 };
 use troupe_config::{Bytes, Config, ListenAddr, cleaned};
 use troupe_node::reachable;
+use troupe_shell_word::quoted;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum KeyCommand {
@@ -287,7 +287,10 @@ async fn export_env(client: &Client, search: &str) -> Result<Report, CliError> {
             .filter_map(|(name, value)| Some((*name, value.as_ref()?.as_str())))
     };
     let text = set()
-        .map(|(name, value)| format!("{name}={}", quoted(value)))
+        .map(|(name, value)| match value {
+            "" => format!("{name}="),
+            _ => format!("{name}={}", quoted(value)),
+        })
         .collect::<Vec<_>>()
         .join("\n");
     Ok(Report::new(&set().collect::<Value>(), &text).short(text))
@@ -389,8 +392,8 @@ fn export_url(key: &GetKeyInfoResponse, config: Option<&Config>) -> String {
     );
     url.bucket = Some("BUCKET".to_owned());
     format!(
-        "==== FOR CLIENTS, WITH YOUR BUCKET AND NODES ====\nexport K2V_URL='{}'",
-        url.reveal()
+        "==== FOR CLIENTS, WITH YOUR BUCKET AND NODES ====\nexport K2V_URL={}",
+        quoted(&url.reveal())
     )
 }
 

@@ -132,7 +132,7 @@ fn far_leaders(round_trips_ms: &BTreeMap<&str, u64>, replication_factor: u8) -> 
     Some(format!(
         "Notice: zone {far} leads some transactions and is {far_ms} ms away, and a majority of the copies only {majority_ms} ms: \
          if most clients are near this node, run `troupe layout config --leader-zones {}`.\n",
-        near.join(",")
+        Vec::from_iter(near.into_iter().map(troupe_shell_word::quoted)).join(",")
     ))
 }
 

@@ -374,3 +374,50 @@ fn a_conflict_is_resolved_by_number_by_value_by_command_or_by_deletion() {
             .contains("nothing to resolve")
     );
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn an_item_that_cannot_be_printed_is_put_back() {
+    let binary = Binary::shared("put-back");
+    for command in ["set p a one --ttl 1d", "put p b x", "put --blind p b y"] {
+        binary.ok(command);
+    }
+    let before = binary.ok("export p").out;
+
+    for command in [
+        "take p --first",
+        "take p -l 2",
+        "take p -l 2 -o json",
+        "pop p b",
+    ] {
+        let ran = binary.shell(&format!("k2v-cli {command} >/dev/full"));
+        assert!(ran.code == 1 && ran.err.contains("put back"), "{ran:?}");
+        assert_eq!(binary.ok("export p").out, before, "{command}");
+    }
+
+    // The value is larger than a pipe's buffer, and the reader ends without reading it.
+    binary.run_with_input(&["set", "large", "a"], &[b'x'; 500_000]);
+    let ran = binary.shell("(k2v-cli pop large a || echo \"exit code $?\" >&2) | true");
+    assert!(ran.err.contains("1 item put back\nexit code 1"), "{ran:?}");
+    assert_eq!(binary.ok("pop large a").out.len(), 500_000);
+    assert_eq!(binary.run("get large a").code, 3);
+}
+
+#[test]
+fn a_suggested_command_addresses_its_item_in_a_posix_shell() {
+    let binary = Binary::shared("suggested-keys");
+    for sk in ["a\n", "'\t; echo x #", "-\u{202e}%s"] {
+        for value in ["1", "2"] {
+            binary.ok_args(&["put", "--blind", "--", "p", sk, value]);
+        }
+        let hint = binary.run_args(&["get", "--", "p", sk]).err;
+        let command = hint
+            .split('`')
+            .nth(1)
+            .unwrap()
+            .replace("--keep N", "--keep 2");
+        let ran = binary.shell(&command);
+        assert_eq!(ran.code, 0, "{command}: {ran:?}");
+        assert_eq!(binary.ok_args(&["get", "--", "p", sk]).text(), "2");
+    }
+}

@@ -102,7 +102,10 @@ fn a_dump_of_keys_and_values_is_stored_without_its_records() {
     let import = "import in --pk p --sk-field k --value-field v";
     home.write("in", "k,v\na,007\nb,\n");
     binary.ok(import);
-    home.write("in", r#"[{"k":"c","v":"x\ny"},{"k":"d","v":{"n": 1.10}},{"k":"e","v":null},{"k":"f"}]"#);
+    home.write(
+        "in",
+        r#"[{"k":"c","v":"x\ny"},{"k":"d","v":{"n": 1.10}},{"k":"e","v":null},{"k":"f"}]"#,
+    );
     check(&binary.run(import), 1, &["(record 4) has no field v"]);
 
     let values = ["a", "b", "c", "d", "e"].map(|sk| binary.ok(&format!("get p {sk}")).text());

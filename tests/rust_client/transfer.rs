@@ -300,7 +300,9 @@ fn transfer_until(binary: &Binary, pk: &str, accounts: usize, is_done: &AtomicBo
 
         let ops = [from, to].map(|account| match balances[account] {
             0 => json!({"sk": format!("{account:04}"), "delete": true}),
-            sum => json!({"sk": format!("{account:04}"), "set": base64(sum.to_string().as_bytes())}),
+            sum => {
+                json!({"sk": format!("{account:04}"), "set": base64(sum.to_string().as_bytes())})
+            }
         });
         binary.ok_args(&["transact", pk, &json!(ops).to_string()]);
     }
@@ -312,7 +314,8 @@ fn an_export_contains_each_transaction_completely_or_not_at_all() {
     // One partition fits into a page of the server, and the other needs several pages.
     let banks = [("few", 4), ("many", 3_000)];
     for (pk, accounts) in banks {
-        let account = |number| json!({"pk": pk, "sk": format!("{number:04}"), "v": [base64(b"10")]});
+        let account =
+            |number| json!({"pk": pk, "sk": format!("{number:04}"), "v": [base64(b"10")]});
         let lines = (0..accounts).map(|number| format!("{}\n", account(number)));
         let ran = binary.run_with_input(&["import"], String::from_iter(lines).as_bytes());
         assert_eq!(ran.code, 0, "{ran:?}");
@@ -335,7 +338,9 @@ fn an_export_contains_each_transaction_completely_or_not_at_all() {
     for export in exports {
         assert_eq!(export.code, 0, "{}", export.err);
         let lines = export.json_lines();
-        let keys = lines.iter().map(|line| (line["pk"].as_str(), line["sk"].as_str()));
+        let keys = lines
+            .iter()
+            .map(|line| (line["pk"].as_str(), line["sk"].as_str()));
         assert!(keys.is_sorted_by(|one, next| one < next));
         for (pk, accounts) in banks {
             let own = lines.iter().filter(|line| line["pk"] == pk);
@@ -616,7 +621,10 @@ fn an_export_that_another_application_has_saved_is_read_or_named() {
     assert!(ran.code == 0 && ran.err.contains("2 the same"), "{ran:?}");
     for (bytes, words) in [
         (utf_16(&[]), "k2v-cli import --encoding utf-16le"),
-        (b"\x1f\x8b\x08\0\0\0\0\0".to_vec(), "Unpack a compressed file"),
+        (
+            b"\x1f\x8b\x08\0\0\0\0\0".to_vec(),
+            "Unpack a compressed file",
+        ),
         (b"PK\x03\x04\x14\0".to_vec(), "save a workbook as CSV"),
     ] {
         let ran = binary.run_with_input(&["import", "--skip-errors"], &bytes);

@@ -85,7 +85,9 @@ impl Terminal {
         } else {
             label.to_owned()
         };
-        let width = io::stderr().is_terminal().then(stderr_width);
+        // A line break within the quoted word of a suggested command would change the word.
+        let has_quoted_word = [" '", "='", "\"$"].iter().any(|start| text.contains(start));
+        let width = (io::stderr().is_terminal() && !has_quoted_word).then(stderr_width);
         let text = format!("{label}: {text}");
 
         // Do not wrap an indented line: it is a command for the user to copy, and line breaks would

@@ -28,6 +28,7 @@ use troupe_admin::model::{
     rotation_advice,
 };
 use troupe_config::{Bytes, duration};
+use troupe_shell_word::quoted;
 
 /// The interval between progress checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -312,7 +313,7 @@ impl Replacement {
         let capacity = role
             .capacity
             .map_or_else(|| "-g".to_owned(), |bytes| format!("-c {bytes}"));
-        let role = format!("-z {} {capacity}", role.zone);
+        let role = format!("-z {} {capacity}", quoted(&role.zone));
         Err(ReplaceError::OnlyThere {
             old,
             new,
@@ -476,9 +477,9 @@ impl ReplaceArgs {
     /// not `--yes`, `--no-wait` or `--allow-down-nodes`.
     fn command(&self) -> String {
         let mut command = format!("troupe layout replace {} {}", self.old, self.new);
-        command.extend(self.zone.iter().map(|zone| format!(" -z {zone}")));
+        command.extend(self.zone.iter().map(|zone| format!(" -z {}", quoted(zone))));
         command.extend(self.capacity.iter().map(|bytes| format!(" -c {}", bytes.0)));
-        command.extend(self.tags.iter().map(|tag| format!(" -t {tag}")));
+        command.extend(self.tags.iter().map(|tag| format!(" -t {}", quoted(tag))));
         command
     }
 }

@@ -326,8 +326,9 @@ fn profiles(
         && profile::is_readable_by_others(&path)
     {
         remark(format!(
-            "others can read the secrets in {0}: run `chmod 600 {0}`",
-            path.display()
+            "others can read the secrets in {0}: run `chmod 600 {1}`",
+            path.display(),
+            crate::output::quoted(&path.to_string_lossy())
         ));
     }
 

@@ -138,6 +138,10 @@ impl Profile {
             return Ok(self.secret.clone());
         };
         let text = read_text(path, FILE_BYTES_MAX).map_err(|error| unreadable(path, &error))?;
+        if text.contains('\0') {
+            let why = "it has a zero byte: save it as UTF-8, or as UTF-16 with a byte order mark";
+            return Err(unreadable(path, &io::Error::other(why)));
+        }
         Ok(Some(Secret::from(text)))
     }
 }

@@ -7,7 +7,7 @@ use crate::output::{Cell, Column, Format, Listing, Row, key, style};
 use crate::session::Session;
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use std::io::{self, IsTerminal, Read};
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
 /// Manage named profiles of servers and keys

@@ -484,7 +484,8 @@ fn edit(editor: &str, pk: &str, sk: &str, siblings: &[Value]) -> Result<Vec<u8>,
         )));
     }
 
-    let edited = read_text(&path, VALUE_BYTES_MAX).map_err(Failure::io("read the edited file"))?;
+    let edited =
+        read_text(&path, terminal::VALUE_BYTES_MAX).map_err(Failure::io("read the edited file"))?;
     buffer
         .value_of(&edited)
         .map_err(|why| Failure::other(format!("nothing was done: {why}")))

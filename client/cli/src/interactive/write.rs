@@ -256,7 +256,9 @@ pub(crate) struct Transact {
 impl Transact {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let partition = session.bucket()?.partition(self.pk);
-        let json = self.ops.map_or_else(|| text_of(std::io::stdin(), VALUE_BYTES_MAX), Ok);
+        let json = self
+            .ops
+            .map_or_else(|| text_of(std::io::stdin(), VALUE_BYTES_MAX), Ok);
         let json = json.map_err(Failure::io("read the standard input"))?;
         let ops = parse_operations(json.as_bytes())?;
         session
@@ -268,7 +270,9 @@ impl Transact {
 /// Parses the JSON list of a transaction's operations, and checks that each has a sort key.
 fn parse_operations(json: &[u8]) -> Result<Vec<Op>, Failure> {
     if has_too_many_values(json) {
-        return Err(Failure::usage("the JSON is too large for a list of 1000 operations"));
+        return Err(Failure::usage(
+            "the JSON is too large for a list of 1000 operations",
+        ));
     }
     let malformed = |error: serde_json::Error| {
         Failure::usage(format!(

@@ -7,7 +7,8 @@ pub(crate) mod text;
 
 pub(crate) use out::{ColorChoice, Format, Out, stderr_width};
 pub(crate) use table::{Cell, Column, Table};
-pub(crate) use text::{bytes, count, key, preview, printable, quoted, short_key, wrap};
+pub(crate) use text::{bytes, count, key, preview, printable, short_key, wrap};
+pub(crate) use troupe_shell_word::quoted;
 
 use super::failure::Failure;
 use base64::Engine;

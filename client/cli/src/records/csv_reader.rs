@@ -54,7 +54,8 @@ impl CsvReader {
             return Ok(reader);
         };
         reader.check_quotes(&header)?;
-        reader.names = names(&header, options).map_err(|why| ReadError::Broken(header.place, why))?;
+        reader.names =
+            names(&header, options).map_err(|why| ReadError::Broken(header.place, why))?;
 
         // If a space follows every delimiter of the header, the spaces only lay out the table.
         let later = &header.cells[1..];
@@ -97,7 +98,11 @@ impl CsvReader {
             omissions.push(format!("the lines above line {}", self.dialect.header_line));
         }
         if self.dialect.has_padding {
-            let what = if self.rows.trims { "cells" } else { "field names" };
+            let what = if self.rows.trims {
+                "cells"
+            } else {
+                "field names"
+            };
             omissions.push(format!("the spaces around {what}"));
         }
         if self.empty_rows > 0 {
@@ -117,7 +122,11 @@ impl CsvReader {
         for (index, name) in self.names.iter().enumerate() {
             let bytes = row.get(index).map_or_default(|cell| cell.bytes.as_slice());
             let text = str::from_utf8(bytes).map_err(|_| Fault::NotText)?;
-            let text = if self.is_verbatim { text.into() } else { unescape(text) };
+            let text = if self.is_verbatim {
+                text.into()
+            } else {
+                unescape(text)
+            };
             record.push_text(name, &text)?;
         }
         Ok(record)
@@ -158,7 +167,10 @@ impl CsvReader {
 
         if self.dialect.quotes == Quotes::Unknown && has_leading_quote() {
             let has_tabs = self.dialect.delimiter == b'\t';
-            Err(ReadError::Broken(row.place, Fault::UnclearQuote { has_tabs }))
+            Err(ReadError::Broken(
+                row.place,
+                Fault::UnclearQuote { has_tabs },
+            ))
         } else if cells().all(|cell| !cell.has_stray_quote) {
             Ok(())
         } else if cells().any(has_line_end) {

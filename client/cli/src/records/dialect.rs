@@ -71,14 +71,18 @@ impl Dialect {
             Some([delimiter, b'\r' | b'\n', ..]) => Some(*delimiter),
             _ => None,
         };
-        let first_line = options.header_line.unwrap_or(1 + u64::from(announced.is_some()));
+        let first_line = options
+            .header_line
+            .unwrap_or(1 + u64::from(announced.is_some()));
         let fit = |delimiter, quotes| Fit::of(head, delimiter, quotes, first_line, options);
 
         let fits = match (options.format, options.delimiter.or(announced)) {
             (Some(RecordFormat::TsvPlain), _) => vec![fit(b'\t', Quotes::AreText)],
             (Some(RecordFormat::TsvQuoted), _) => vec![fit(b'\t', Quotes::Enclose)],
             (_, Some(delimiter)) => vec![fit(delimiter, Quotes::Enclose)],
-            _ => DELIMITERS.map(|delimiter| fit(delimiter, Quotes::Enclose)).into(),
+            _ => DELIMITERS
+                .map(|delimiter| fit(delimiter, Quotes::Enclose))
+                .into(),
         };
         let best = fits.iter().max_by_key(|fit| (fit.rank(), fit.columns()));
         let best = best.unwrap_or(&fits[0]);
@@ -108,7 +112,10 @@ impl Dialect {
             });
         }
 
-        let tied: Vec<_> = fits.iter().filter(|fit| fit.rank() == best.rank()).collect();
+        let tied: Vec<_> = fits
+            .iter()
+            .filter(|fit| fit.rank() == best.rank())
+            .collect();
         if let Some(tabs) = tied.iter().find(|fit| fit.dialect.delimiter == b'\t') {
             return Ok(with_unknown_quotes(tabs));
         }
@@ -146,7 +153,13 @@ struct Fit {
 }
 
 impl Fit {
-    fn of(head: &[u8], delimiter: u8, quotes: Quotes, line: u64, options: &ReadOptions<'_>) -> Self {
+    fn of(
+        head: &[u8],
+        delimiter: u8,
+        quotes: Quotes,
+        line: u64,
+        options: &ReadOptions<'_>,
+    ) -> Self {
         let mut dialect = Dialect {
             delimiter,
             quotes,
@@ -202,7 +215,9 @@ impl Fit {
         let is_split = self.columns() > 1;
         let splits_rows = is_split && self.rows[1..].iter().any(|row| row.cells.len() > 1);
 
-        let names_fields_at = self.names_fields.then_some(Reverse(self.dialect.header_line));
+        let names_fields_at = self
+            .names_fields
+            .then_some(Reverse(self.dialect.header_line));
         (names_fields_at, ends_first_cell, splits_rows, is_split)
     }
 
@@ -212,7 +227,8 @@ impl Fit {
 
         // Headers such as `#id` and `#,name` are not comments.
         let text = first.cells[0].bytes.as_slice();
-        let is_remark = matches!(text, [b'#', b' ' | b'#', ..]) || (text == b"#" && self.columns() == 1);
+        let is_remark =
+            matches!(text, [b'#', b' ' | b'#', ..]) || (text == b"#" && self.columns() == 1);
         if is_remark && is_comment(first) && options.format.is_none() {
             let header = below.iter().find(|row| !is_comment(row));
             let after = self.rows.last()?.place.line + 1;

@@ -71,7 +71,9 @@ mod tests {
         assert_eq!(escape("a;=1;-2"), "a;' =1;-2");
         assert_eq!(escape("\t=1"), "' \t' =1");
 
-        for text in ["", "-", "-5", "-0,80", "+4722", "-1.5e-3", "a=1", "'=1", "' a"] {
+        for text in [
+            "", "-", "-5", "-0,80", "+4722", "-1.5e-3", "a=1", "'=1", "' a",
+        ] {
             assert_eq!(escape(text), text);
             assert_eq!(unescape(text), text);
         }

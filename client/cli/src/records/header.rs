@@ -15,7 +15,11 @@ use std::collections::BTreeSet;
 pub(super) fn header_texts(header: &Row, is_verbatim: bool) -> Result<Vec<Cow<'_, str>>, Fault> {
     let texts = header.cells.iter().map(|cell| {
         let text = str::from_utf8(&cell.bytes).map_err(|_| Fault::NotText)?;
-        Ok(if is_verbatim { text.into() } else { unescape(text) })
+        Ok(if is_verbatim {
+            text.into()
+        } else {
+            unescape(text)
+        })
     });
     texts.collect()
 }

@@ -24,7 +24,9 @@ const SEPARATORS_MAX: usize = 1_100_000;
 /// Returns whether `json`, an exported item or a transaction, has more values than any valid one.
 /// Parsing such JSON would take many times its size in memory.
 pub(crate) fn has_too_many_values(json: &[u8]) -> bool {
-    let mut separators = json.iter().filter(|byte| matches!(byte, b',' | b':' | b'['));
+    let mut separators = json
+        .iter()
+        .filter(|byte| matches!(byte, b',' | b':' | b'['));
     separators.nth(SEPARATORS_MAX).is_some()
 }
 

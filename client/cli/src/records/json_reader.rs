@@ -64,7 +64,9 @@ impl ArrayReader {
         match IgnoredAny::deserialize(&mut parser) {
             Ok(IgnoredAny) => Ok(element.bytes),
             Err(error) if error.is_io() => Err(ReadError::Io(error.into())),
-            Err(_) if element.source.limit() == 0 => Err(ReadError::TooLong(place, RECORD_BYTES_MAX)),
+            Err(_) if element.source.limit() == 0 => {
+                Err(ReadError::TooLong(place, RECORD_BYTES_MAX))
+            }
             Err(error) => Err(ReadError::Broken(place, not_an_object(&error))),
         }
     }

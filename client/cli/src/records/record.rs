@@ -90,7 +90,8 @@ impl Record {
     pub(crate) fn parse(json: &[u8]) -> Result<Self, Fault> {
         // Parse into a map only to check the syntax, because a map loses the field order and
         // duplicate names.
-        serde_json::from_slice::<BTreeMap<AnyName, IgnoredAny>>(json).map_err(|error| not_an_object(&error))?;
+        serde_json::from_slice::<BTreeMap<AnyName, IgnoredAny>>(json)
+            .map_err(|error| not_an_object(&error))?;
 
         let mut record = Self::default();
         let mut rest = after(b'{', json);
@@ -272,7 +273,9 @@ pub(crate) fn field_list<'a>(names: impl IntoIterator<Item = &'a str>) -> String
 /// that differs just in letter case and surrounding spaces.
 pub(super) fn find_name<'a>(field: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let folded = field.trim().to_lowercase();
-    let names: Vec<_> = names.filter(|name| name.trim().to_lowercase() == folded).collect();
+    let names: Vec<_> = names
+        .filter(|name| name.trim().to_lowercase() == folded)
+        .collect();
     match names[..] {
         [only] => Some(only),
         _ => names.into_iter().find(|name| *name == field),
@@ -297,7 +300,10 @@ pub(super) fn no_such_field<'a, 'b>(
 /// Returns the one of `paths` that a user who wrote `field` may have meant: a path within `field`,
 /// or else a path whose whole text or last segment has the same letters and digits.
 fn similar_path<'a>(field: &str, paths: impl Iterator<Item = &'a str>) -> Option<String> {
-    let letters = |text: &str| text.to_lowercase().replace(|c: char| !c.is_alphanumeric(), "");
+    let letters = |text: &str| {
+        text.to_lowercase()
+            .replace(|c: char| !c.is_alphanumeric(), "")
+    };
     let wanted = letters(field);
     let is_alike = |path: &str| {
         let last = path.rsplit('.').next().unwrap_or(path);

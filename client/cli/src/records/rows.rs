@@ -124,12 +124,22 @@ impl<R: BufRead> RowReader<R> {
             // The last byte of a finished cell is its delimiter or its line end.
             let is_finished = matches!(result, ReadFieldResult::Field { .. });
             for byte in &input[..read.saturating_sub(is_finished.into())] {
-                (quotes, tail) = if *byte == b'"' { (quotes + 1, 0) } else { (quotes, tail + 1) };
+                (quotes, tail) = if *byte == b'"' {
+                    (quotes + 1, 0)
+                } else {
+                    (quotes, tail + 1)
+                };
             }
             self.source.consume(read);
 
             let content = &self.output[..written];
-            let size = |byte: &u8| if *byte < b'\t' || (b'\x0e'..b' ').contains(byte) { CONTROL_BYTES } else { 1 };
+            let size = |byte: &u8| {
+                if *byte < b'\t' || (b'\x0e'..b' ').contains(byte) {
+                    CONTROL_BYTES
+                } else {
+                    1
+                }
+            };
             *row_bytes += content.iter().map(size).sum::<u64>();
             if *row_bytes > RECORD_BYTES_MAX {
                 return Err(too_long(place, cell.is_quoted));

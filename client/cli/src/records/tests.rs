@@ -138,7 +138,10 @@ fn a_file_that_would_be_misread_is_refused() {
             b"ID;Id\n1;2",
             "end: line 1 has no field id (its fields: ID, Id)",
         ),
-        (b"i\0d\0\n\x001\0", "end: the file is not text in its encoding"),
+        (
+            b"i\0d\0\n\x001\0",
+            "end: the file is not text in its encoding",
+        ),
         (b"key,value\nid,5", "end: line 1 has no field id"),
         (b"id\nK\xf6ln", "line 2 has bytes that are not text"),
         (
@@ -417,7 +420,10 @@ fn a_table_as_people_save_it_gives_the_records_of_the_clean_table() {
                 assert_eq!(records(&file, &numbered), clean, "{file:?}");
                 if let Some(line) = below_title {
                     let found = records(&file, &ReadOptions::default());
-                    assert!(found[0].ends_with(&format!("header on line {line}")), "{found:?}");
+                    assert!(
+                        found[0].ends_with(&format!("header on line {line}")),
+                        "{found:?}"
+                    );
                 }
             }
         }
@@ -474,7 +480,10 @@ fn endless_input_is_refused() {
         read_from(input, &ReadOptions::default()).remove(0)
     };
     assert_eq!(endless("", b','), "end: line 1 has more than 16384 cells");
-    assert_eq!(endless("a,b\n", b','), "end: line 2 has more than 16384 cells");
+    assert_eq!(
+        endless("a,b\n", b','),
+        "end: line 2 has more than 16384 cells"
+    );
     assert!(endless("a,b\n1,\"", 1).starts_with("end: line 2 has a quote that does not close"));
     assert!(endless("a,b\n1,", 1).starts_with("end: line 2 is longer than"));
 }

@@ -26,7 +26,8 @@ pub(super) fn check_unwrapped(input: &Input, key_fields: &[&str]) -> Result<(), 
 
     let mut outline = Outline::default();
     outline.walk(input.head(), &[]);
-    let has_field = |field: &&str| find_name(field, outline.fields.iter().map(String::as_str)).is_some();
+    let has_field =
+        |field: &&str| find_name(field, outline.fields.iter().map(String::as_str)).is_some();
     let is_record = !key_fields.is_empty() && key_fields.iter().all(has_field);
     if is_record || outline.arrays.is_empty() {
         return Ok(());

@@ -157,7 +157,11 @@ impl CsvTable {
             .from_writer(Vec::new());
 
         for cell in cells {
-            let text = if self.is_verbatim { cell.into() } else { escape(cell) };
+            let text = if self.is_verbatim {
+                cell.into()
+            } else {
+                escape(cell)
+            };
             writer.write_field(text.as_bytes())?;
         }
         writer.write_record(None::<&[u8]>)?;

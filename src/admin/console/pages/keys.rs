@@ -2,7 +2,6 @@
 //! key, and never fetches an existing secret.
 
 use super::grants;
-use super::snippets::shell;
 use crate::CallFailure;
 use crate::console::fields::{Fields, invalid, url};
 use crate::console::frame::Page;
@@ -192,7 +191,9 @@ fn creation_notice(visit: &Visit<'_>, key: &GetKeyInfoResponse) -> Notice {
     // another key.
     let mut lines = vec!["unset K2V_URL".to_owned()];
     for (name, value) in variables {
-        lines.extend(value.map(|value| format!("export {name}={}", shell(value))));
+        lines.extend(
+            value.map(|value| format!("export {name}={}", troupe_shell_word::quoted(value))),
+        );
     }
 
     Notice {

@@ -7,8 +7,8 @@ use crate::console::visit::Visit;
 use crate::console::widgets::{copyable, html_bytes};
 use maud::{Html, html};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use std::fmt::Write;
 use troupe_gateway::http::k2v::Listing;
+use troupe_shell_word::quoted;
 
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
@@ -38,8 +38,8 @@ pub(super) fn of_item(visit: &Visit<'_>) -> Html {
 
     let cli = format!(
         "k2v-cli --bucket {bucket} get -- {} {}",
-        shell(pk),
-        shell(sk)
+        quoted(pk),
+        quoted(sk)
     );
     card(
         &curl,
@@ -66,7 +66,7 @@ pub(super) fn of_range(visit: &Visit<'_>, listing: &Listing) -> Html {
     ] {
         let Some(key) = key else { continue };
         query[name] = key.as_str().into();
-        options += &format!(" --{name}={}", shell(key));
+        options += &format!(" --{name}={}", quoted(key));
         arguments.push(format!("{name}={}", python(key)));
     }
     if listing.reverse {
@@ -83,7 +83,7 @@ pub(super) fn of_range(visit: &Visit<'_>, listing: &Listing) -> Html {
     );
     card(
         &read_batch(bucket, &query),
-        &format!("k2v-cli --bucket {bucket} ls{options} -- {}", shell(pk)),
+        &format!("k2v-cli --bucket {bucket} ls{options} -- {}", quoted(pk)),
         &snippet,
     )
 }
@@ -106,7 +106,7 @@ fn card(curl: &str, cli: &str, python: &str) -> Html {
 fn read_batch(bucket: &str, query: &serde_json::Value) -> String {
     format!(
         "{CURL} \\\n  --request SEARCH \"{FIRST_ENDPOINT}/{bucket}\" --data-binary {}",
-        shell(&format!("[{query}]"))
+        quoted(&format!("[{query}]"))
     )
 }
 
@@ -115,31 +115,6 @@ fn python_start(bucket: &str) -> String {
         "from troupe_k2v import Bucket\n\nkv = Bucket.from_env({})\n",
         python(bucket)
     )
-}
-
-/// Quotes `text` as a single word for bash or zsh. Invisible characters are written as byte
-/// escapes, so that the pasted command contains nothing that the user could not see.
-pub(super) fn shell(text: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@".contains(c);
-    if !text.is_empty() && text.chars().all(is_plain) {
-        return text.to_owned();
-    }
-    if !text.contains(|c| is_invisible(c) || c == '\'') {
-        return format!("'{text}'");
-    }
-
-    let mut word = "$'".to_owned();
-    for c in text.chars() {
-        if is_invisible(c) || matches!(c, '\'' | '\\' | '!') {
-            // Writing into a string cannot fail.
-            c.to_string()
-                .bytes()
-                .for_each(|byte| _ = write!(word, "\\x{byte:02x}"));
-        } else {
-            word.push(c);
-        }
-    }
-    word + "'"
 }
 
 fn python(text: &str) -> String {
@@ -158,12 +133,6 @@ mod tests {
 
     #[test]
     fn a_key_cannot_leave_its_quotes() {
-        assert_eq!(shell("u/ann"), "u/ann");
-        assert_eq!(shell("$(reboot) `x`"), "'$(reboot) `x`'");
-        assert_eq!(
-            shell("'; reboot\n\\\u{202e}"),
-            r"$'\x27; reboot\x0a\x5c\xe2\x80\xae'"
-        );
         assert_eq!(python("\")\n\\\u{202e}ع"), r#""\")\x0a\\\U0000202eع""#);
     }
 }

@@ -155,9 +155,9 @@ impl Export {
             }
             Err(failure) => {
                 if failure.is_transient() {
-                    session
-                        .terminal
-                        .remark("Start the export again. With --resume, it keeps the completed partitions.");
+                    session.terminal.remark(
+                        "Start the export again. With --resume, it keeps the completed partitions.",
+                    );
                 }
                 Err(failure)
             }
@@ -233,6 +233,7 @@ fn line_of(pk: &str, entry: Entry) -> Line {
 /// Returns the approximate size of an item with its sort key, in bytes.
 fn weight(sort_key: &str, item: &Item) -> usize {
     let values = item.values.iter();
-    let sizes = values.map(|value| VALUE_OVERHEAD_BYTES + value.data().map_or(0, |data| data.len()));
+    let sizes =
+        values.map(|value| VALUE_OVERHEAD_BYTES + value.data().map_or(0, |data| data.len()));
     sort_key.len() + sizes.sum::<usize>()
 }

@@ -91,8 +91,10 @@ impl Advice {
             )),
             Fault::NotText => self.for_encoding(imported),
             Fault::Title { title, header } => [
-                self.with_header(*header).offer(&format!("If line {header} names the fields")),
-                self.with_header(*title).offer(&format!("If line {title} does")),
+                self.with_header(*header)
+                    .offer(&format!("If line {header} names the fields")),
+                self.with_header(*title)
+                    .offer(&format!("If line {title} does")),
             ]
             .join("\n"),
             Fault::UnclearDelimiter(delimiters) => self.for_delimiters(delimiters),
@@ -195,7 +197,8 @@ impl Advice {
             Imported::Nothing => format!("{PACKED} If the file is text,"),
             Imported::Ascii => "If the file is in another encoding,".to_owned(),
             Imported::OtherText => {
-                "Another encoding would change the text of earlier records. If they are wrong,".to_owned()
+                "Another encoding would change the text of earlier records. If they are wrong,"
+                    .to_owned()
             }
         };
         let purpose = format!(
@@ -260,7 +263,11 @@ impl Advice {
     fn for_path(&self, field: &str, path: &str) -> String {
         let nested = self.changed(|import| {
             let records = &mut import.records;
-            for option in [&mut records.pk_field, &mut records.sk_field, &mut records.value_field] {
+            for option in [
+                &mut records.pk_field,
+                &mut records.sk_field,
+                &mut records.value_field,
+            ] {
                 if option.as_deref() == Some(field) {
                     *option = Some(path.to_owned());
                 }
@@ -412,7 +419,10 @@ impl Advice {
             option("value-field", records.value_field),
             option("format", records.format.as_ref().and_then(name_of)),
             option("delimiter", delimiter),
-            option("header-line", records.header_line.map(|line| line.to_string())),
+            option(
+                "header-line",
+                records.header_line.map(|line| line.to_string()),
+            ),
             flag("verbatim", records.verbatim),
             flag("allow-short-rows", records.allow_short_rows),
             option("encoding", encoding),

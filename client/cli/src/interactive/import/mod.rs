@@ -174,8 +174,11 @@ impl Import {
 
         let globals = &session.globals;
         let advice = Advice::new(&self, globals.options.or_short(&globals.short));
-        let input = Input::new(Box::new(bar.wrap_read(file)), self.encoding.unwrap_or(UTF_8))
-            .map_err(Failure::io(format!("read {}", self.name())))?;
+        let input = Input::new(
+            Box::new(bar.wrap_read(file)),
+            self.encoding.unwrap_or(UTF_8),
+        )
+        .map_err(Failure::io(format!("read {}", self.name())))?;
         let advice = advice.with_encoding(input.encoding());
         if !self.records.are_given() {
             expect_export(&input, &advice)?;
@@ -279,8 +282,10 @@ impl Run<'_> {
         }
         // If no record has been imported yet, these errors probably affect every record, so do not
         // suggest `--skip-errors`.
-        let is_general =
-            matches!(fault, Fault::NoField { .. } | Fault::NoKey(_) | Fault::Unclosed) && self.places.is_empty();
+        let is_general = matches!(
+            fault,
+            Fault::NoField { .. } | Fault::NoKey(_) | Fault::Unclosed
+        ) && self.places.is_empty();
         if !is_general {
             hints.push(self.advice.skipping());
         }

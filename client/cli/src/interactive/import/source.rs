@@ -4,7 +4,8 @@
 use crate::failure::Failure;
 use crate::output::{Line, printable};
 use crate::records::{
-    Fault, Input, Lines, Place, ReadError, ReadOptions, Record, RecordFormat, RecordReader, has_too_many_values,
+    Fault, Input, Lines, Place, ReadError, ReadOptions, Record, RecordFormat, RecordReader,
+    has_too_many_values,
 };
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args};
@@ -84,7 +85,11 @@ impl RecordOptions {
             Some(field) => record.value(field)?.into_bytes(),
             None => record.to_json(),
         };
-        Ok(Line::of_values(&pk, sk, vec![(Value::Data(data.into()), None)]))
+        Ok(Line::of_values(
+            &pk,
+            sk,
+            vec![(Value::Data(data.into()), None)],
+        ))
     }
 }
 
@@ -137,7 +142,8 @@ impl<'a> Source<'a> {
             return None;
         };
         let omissions = reader.omissions().join(", ");
-        (!omissions.is_empty()).then(|| format!("left out, because --verbatim is not given: {omissions}"))
+        (!omissions.is_empty())
+            .then(|| format!("left out, because --verbatim is not given: {omissions}"))
     }
 
     pub(super) fn read(&mut self) -> Result<Option<(Place, Line)>, ReadError> {

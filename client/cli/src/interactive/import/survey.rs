@@ -3,7 +3,9 @@
 
 use super::advice::{Advice, Imported};
 use crate::failure::Failure;
-use crate::records::{Fault, Input, ReadError, ReadOptions, Record, RecordReader, field_list, without_mark};
+use crate::records::{
+    Fault, Input, ReadError, ReadOptions, Record, RecordReader, field_list, without_mark,
+};
 use std::collections::BTreeSet;
 
 const OTHER_KEYS: &str = "`--sk-field FIELD` takes the sort key from any field that differs in each record, \
