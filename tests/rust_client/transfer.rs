@@ -628,7 +628,7 @@ fn an_export_that_another_application_has_saved_is_read_or_named() {
         (b"PK\x03\x04\x14\0".to_vec(), "save a workbook as CSV"),
     ] {
         let ran = binary.run_with_input(&["import", "--skip-errors"], &bytes);
-        assert!(ran.code == 2 && ran.err.contains(words), "{ran:?}");
+        assert!(ran.code == 1 && ran.err.contains(words), "{ran:?}");
         assert!(
             !ran.err.contains("same import again"),
             "it would end in the same way: {ran:?}"

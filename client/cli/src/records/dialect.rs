@@ -84,6 +84,13 @@ impl Dialect {
                 .map(|delimiter| fit(delimiter, Quotes::Enclose))
                 .into(),
         };
+
+        // Let the reader report a header with too many cells. With another delimiter, that header
+        // would pass as a single name.
+        if let Some(fit) = fits.iter().find(|fit| fit.is_too_wide) {
+            return Ok(fit.dialect);
+        }
+
         let best = fits.iter().max_by_key(|fit| (fit.rank(), fit.columns()));
         let best = best.unwrap_or(&fits[0]);
 
@@ -150,6 +157,8 @@ struct Fit {
     rows: Vec<Row>,
     /// Whether fields were requested and the header contains all of them.
     names_fields: bool,
+    /// Whether the first row has more cells than a table may have.
+    is_too_wide: bool,
 }
 
 impl Fit {
@@ -172,10 +181,14 @@ impl Fit {
             reader.trims = trims;
             // Reading from a slice cannot fail.
             let _ = reader.skip_to(line);
-            std::iter::from_fn(move || reader.read().ok()?).take(ROWS_SEARCHED)
+            std::iter::from_fn(move || reader.read().transpose()).take(ROWS_SEARCHED)
         };
         let trims = dialect.trims_names(options);
-        let rows = rows_from(line, trims).filter(|row| options.fixes_header() || !row.is_empty());
+        let mut rows = rows_from(line, trims).peekable();
+        let is_too_wide = matches!(rows.peek(), Some(Err(_)));
+        let rows = rows
+            .map_while(Result::ok)
+            .filter(|row| options.fixes_header() || !row.is_empty());
         let mut rows: Vec<_> = rows.collect();
 
         let position = header_position(&rows, options);
@@ -187,12 +200,15 @@ impl Fit {
             dialect.header_line = header.place.line;
             let size = |row: &Row| row.cells.iter().map(|cell| cell.bytes.len()).sum::<usize>();
             let untrimmed = rows_from(header.place.line, false).next();
-            dialect.has_padding = untrimmed.is_some_and(|row| size(&row) != size(header));
+            dialect.has_padding = untrimmed
+                .and_then(Result::ok)
+                .is_some_and(|row| size(&row) != size(header));
         }
         Self {
             dialect,
             rows,
             names_fields: position.is_some(),
+            is_too_wide,
         }
     }
 

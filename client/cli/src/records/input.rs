@@ -60,6 +60,13 @@ impl Input {
         &self.head
     }
 
+    /// Returns whether the first line has a zero byte. That byte is valid UTF-8, so a header would
+    /// otherwise accept UTF-16 or an archive as text.
+    pub(crate) fn is_binary(&self) -> bool {
+        let mut first_line = self.head.iter().take_while(|byte| **byte != b'\n');
+        first_line.any(|byte| *byte == 0)
+    }
+
     /// Returns whether `head` contains the entire input.
     pub(super) fn is_whole(&self) -> bool {
         self.rest.is_none()

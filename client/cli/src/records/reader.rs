@@ -17,9 +17,7 @@ pub(crate) enum RecordReader {
 
 impl RecordReader {
     pub(crate) fn open(input: Input, options: &ReadOptions<'_>) -> Result<Self, ReadError> {
-        // Zero bytes are valid UTF-8, so a header would accept UTF-16 or an archive as text.
-        let mut first_line = input.head().iter().take_while(|byte| **byte != b'\n');
-        if first_line.any(|byte| *byte == 0) {
+        if input.is_binary() {
             return Err(ReadError::Unreadable(Fault::ZeroByte));
         }
 

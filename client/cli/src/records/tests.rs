@@ -519,7 +519,7 @@ proptest! {
             };
             let records: Vec<_> = rows.iter().map(record).filter(fits).collect();
             let file = write(format, &records);
-            let found = |format| {
+            let found = |format: Option<RecordFormat>| {
                 // A single column whose cells all contain a delimiter looks like a title and a table.
                 let header_line = (names.len() == 1 && format.is_some_and(RecordFormat::is_table)).then_some(1);
                 self::records(&file, &ReadOptions { format, header_line, ..ReadOptions::default() })

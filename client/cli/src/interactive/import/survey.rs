@@ -21,6 +21,13 @@ pub(super) fn expect_export(input: &Input, advice: &Advice) -> Result<(), Failur
         return Ok(());
     }
 
+    // The text may still be an export, so do not suggest keys for it.
+    if input.is_binary() {
+        let remedy = advice.remedy(&Fault::ZeroByte, Imported::Nothing);
+        let failure = Failure::other(format!("the file {}", Fault::ZeroByte));
+        return Err(failure.with_hint(remedy.unwrap_or_default()));
+    }
+
     let numbered = advice.numbered();
     let mut records = Vec::new();
     let obstacle = read_start(input, &numbered, &mut records).err();
