@@ -210,7 +210,7 @@ fn built() -> PathBuf {
         .expect("a program is in a folder");
     let binary = directory.join("k2v-cli");
     let client = Path::new(env!("CARGO_MANIFEST_DIR")).join("client");
-    let newest = ["rust/src", "cli/src", "copy/src"]
+    let newest = ["rust/src", "cli/src", "copy/src", "shell_word/src"]
         .iter()
         .map(|folder| newest_below(&client.join(folder)))
         .max();
