@@ -324,7 +324,8 @@ fn an_export_contains_each_transaction_completely_or_not_at_all() {
     let is_done = AtomicBool::new(false);
     let exports = std::thread::scope(|scope| {
         for (pk, accounts) in banks {
-            let (binary, is_done) = (&binary, &is_done);
+            let binary = &binary;
+            let is_done = &is_done;
             scope.spawn(move || transfer_until(binary, pk, accounts, is_done));
         }
         let commands = ["export", "export few many", "export --tombstones"];

@@ -4,7 +4,7 @@
 use super::fault::Fault;
 use super::header::header_texts;
 use super::record::{RecordFormat, find_name};
-use super::rows::{Row, RowReader};
+use super::rows::{Cell, Row, RowReader};
 use std::cmp::Reverse;
 
 /// The cell delimiters that are detected automatically. If several match a file equally badly, the
@@ -124,7 +124,12 @@ impl Dialect {
             .filter(|fit| fit.rank() == best.rank())
             .collect();
         if let Some(tabs) = tied.iter().find(|fit| fit.dialect.delimiter == b'\t') {
-            return Ok(with_unknown_quotes(tabs));
+            // Quotes around every name show that quotes enclose the cells.
+            let is_enclosed = |cell: &Cell| cell.is_quoted && !cell.has_stray_quote;
+            return Ok(match tabs.rows[0].cells.iter().all(is_enclosed) {
+                true => tabs.dialect,
+                false => with_unknown_quotes(tabs),
+            });
         }
 
         // If no delimiter yields a header with the fields, let the caller report the missing field
@@ -249,6 +254,13 @@ impl Fit {
             let header = below.iter().find(|row| !is_comment(row));
             let after = self.rows.last()?.place.line + 1;
             return Some(header.map_or(after, |row| row.place.line));
+        }
+
+        // A row that names groups of columns has gaps, and the header below it has none.
+        let named = first.cells.iter().rposition(|cell| !cell.bytes.is_empty());
+        if !text.is_empty() && named >= Some(first.filled()) {
+            let header = below.first().filter(|row| row.filled() == self.columns());
+            return header.map(|row| row.place.line);
         }
 
         if first.filled() > 1 || text.is_empty() {

@@ -27,6 +27,11 @@ impl RecordReader {
             Some(b'[') if !is_table => RecordFormat::Json,
             _ => RecordFormat::Csv,
         };
+        if options.format.is_none() && !is_table && is_json_below_comment(input.head()) {
+            let why = "begins with a comment or a Markdown fence, which JSON does not allow";
+            return Err(ReadError::Unreadable(why.into()));
+        }
+
         let may_be_wrapped = matches!(options.format, None | Some(RecordFormat::Json));
         if apparent == RecordFormat::Jsonl && may_be_wrapped {
             check_unwrapped(&input, &options.fields).map_err(ReadError::Unreadable)?;
@@ -58,4 +63,16 @@ impl RecordReader {
             Self::Array(elements) => elements.read(),
         }
     }
+}
+
+/// Returns whether `head` is JSON below lines that would make it pass as a table.
+fn is_json_below_comment(head: &[u8]) -> bool {
+    let is_comment = |line: &[u8]| matches!(line, [b'#', ..] | [b'/', b'/', ..] | [b'`', b'`', ..]);
+    let lines = head.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+    let mut lines = lines.filter(|line| !line.is_empty());
+    lines.next().is_some_and(is_comment)
+        && matches!(
+            lines.find(|line| !is_comment(line)),
+            Some([b'{' | b'[', ..])
+        )
 }

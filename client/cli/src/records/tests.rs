@@ -142,6 +142,12 @@ fn a_file_that_would_be_misread_is_refused() {
             b"i\0d\0\n\x001\0",
             "end: the file is not text in its encoding",
         ),
+        (b"# a\n\n{\"id\":1}", "end: the file begins with a comment"),
+        (b"```json\n[{}]\n```", "end: the file begins with a comment"),
+        (
+            b"Who,,Where\na,b,c\n1,2,3",
+            "end: the file seems to have a title",
+        ),
         (b"key,value\nid,5", "end: line 1 has no field id"),
         (b"id\nK\xf6ln", "line 2 has bytes that are not text"),
         (
@@ -405,6 +411,7 @@ fn a_table_as_people_save_it_gives_the_records_of_the_clean_table() {
         ("People\nid,name\n1,Ann B\n2,\n", Some(2)),
         ("People,\n,\nid,name\n1,Ann B\n2,\n", Some(3)),
         ("People\nof 2020\n\nid,name\n1,Ann B\n2,\n", Some(4)),
+        ("\"id\",\"name\"\n\"1\",\"Ann B\"\n\"2\",\"\"\n", None),
         ("# a,b,c\n#\nid,name\n1,Ann B\n2,\n", Some(3)),
     ] {
         for delimiter in [",", ";", "\t", "|"] {

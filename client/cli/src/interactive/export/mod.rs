@@ -76,6 +76,9 @@ type Sink<'a> = dyn FnMut(&Line) -> Result<(), Failure> + 'a;
 
 impl Export {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
+        if self.pk.iter().any(String::is_empty) {
+            return Err(Failure::usage("a partition key is empty"));
+        }
         let bucket = session.persistent_bucket()?;
         if let Some(path) = &self.file {
             return self.export_to_file(session, &bucket, path).await;
