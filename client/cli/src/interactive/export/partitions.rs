@@ -7,7 +7,9 @@ use crate::failure::Failure;
 use crate::output::Line;
 use futures_util::TryStreamExt;
 use indicatif::ProgressBar;
-use k2v_client::{BatchRead, Bucket, Entry, Error, KeyRange, Page, PartitionCounts, RECEIPT_PREFIX, Value};
+use k2v_client::{
+    BatchRead, Bucket, Entry, Error, KeyRange, Page, PartitionCounts, RECEIPT_PREFIX, Value,
+};
 
 /// The maximum number of items of a small partition, including deleted items. A server's page,
 /// which it reads from one snapshot, has fewer than 1,000 items.
