@@ -8,8 +8,10 @@
 //!
 //! 1. The next round names no item of the previous round. Then no value was newer than the previous
 //!    cursor, and the items are as they were at that cursor. This is soon true if the writes are
-//!    spread over many items.
-//! 2. A read-only transaction has read the recently changed items between the two rounds, and the
+//!    spread over many items. An item is exempt if a read-only transaction before the previous
+//!    round had already returned the same value. So a counter that every write changes only needs
+//!    to rest between that transaction and the round.
+//! 2. A read-only transaction has read the repeatedly changed items between the two rounds, and the
 //!    next round names no other item. Then the items are as they were at that transaction. This is
 //!    soon true if the writes keep changing the same items.
 
@@ -26,10 +28,10 @@ pub(super) type States = BTreeMap<String, Item>;
 pub(super) struct CatchUp {
     /// The items whose state replaces their state in the listing.
     changed: States,
-    /// The keys of the previous round. `None` after the listing, which counts as a round that names
-    /// every key.
+    /// The keys of the previous round whose values may be newer than its cursor. `None` after the
+    /// listing, in which that is true of every key.
     previous: Option<BTreeSet<String>>,
-    /// The keys of the most recent rounds, as far as one transaction can read them.
+    /// Recent keys that several rounds have named, as far as one transaction can read them.
     recent: BTreeSet<String>,
 }
 
@@ -59,11 +61,18 @@ impl CatchUp {
             return true;
         }
 
-        self.recent.extend(round.keys().cloned());
+        let repeated = round.keys().filter(|key| self.changed.contains_key(*key));
+        self.recent.extend(repeated.clone().cloned());
         if self.recent.len() > TRANSACTION_ITEMS_MAX {
-            self.recent = round.keys().take(TRANSACTION_ITEMS_MAX).cloned().collect();
+            self.recent = repeated.take(TRANSACTION_ITEMS_MAX).cloned().collect();
         }
-        self.previous = Some(round.keys().cloned().collect());
+
+        // All deleted items have the same ETag, so that ETag does not show that nothing changed.
+        let may_be_newer = |(key, item): &(&String, &Item)| {
+            item.is_tombstone() || !has_same_etag(isolated.get(*key), item)
+        };
+        let unproven = round.iter().filter(may_be_newer);
+        self.previous = Some(unproven.map(|(key, _)| key.clone()).collect());
         self.changed.extend(round);
         false
     }
@@ -80,8 +89,7 @@ impl CatchUp {
     /// known state with the same ETag is kept, and an item without values gets a tombstone.
     fn adopt(&mut self, isolated: States) {
         for (key, mut item) in isolated {
-            let is_same = |known: &Item| known.etag.is_some() && known.etag == item.etag;
-            if self.changed.get(&key).is_some_and(is_same) {
+            if has_same_etag(self.changed.get(&key), &item) {
                 continue;
             }
             if item.values.is_empty() {
@@ -90,6 +98,10 @@ impl CatchUp {
             self.changed.insert(key, item);
         }
     }
+}
+
+fn has_same_etag(known: Option<&Item>, item: &Item) -> bool {
+    item.etag.is_some() && known.is_some_and(|known| known.etag == item.etag)
 }
 
 #[cfg(test)]
@@ -150,7 +162,9 @@ mod tests {
     }
 
     fn state(key: usize, values: &[usize]) -> (String, Item) {
-        let item = Item::new("token".into(), vec![values[key].to_string().into()]);
+        let value = values[key].to_string();
+        let mut item = Item::new("token".into(), vec![value.clone().into()]);
+        item.etag = Some(value.into());
         (format!("{key:04}"), item)
     }
 
@@ -169,9 +183,11 @@ mod tests {
     }
 
     #[test]
-    fn writers_need_not_pause_if_they_change_the_same_items_or_always_others() {
+    fn writers_need_not_pause_if_they_change_the_same_items_or_always_others_or_both() {
         let same: fn(usize) -> [usize; 2] = |_| [0, 1];
-        for keys in [same, |number| [2 * number % 400, (2 * number + 1) % 400]] {
+        let spread: fn(usize) -> [usize; 2] = |number| [2 * number % 400, (2 * number + 1) % 400];
+        let mixed: fn(usize) -> [usize; 2] = |number| [0, 1 + number % 399];
+        for keys in [same, spread, mixed] {
             // A transaction before every fourth read, for longer than the export takes.
             let burst = |read: usize| match read % 4 {
                 0 => vec![BTreeSet::from(keys(read / 4))],
