@@ -40,6 +40,9 @@ USER 10001:10001
 # TMPDIR is on the volume, because a restore sorts data in a temporary file and the rest of the file system may be
 # read-only.
 ENV HOME=/var/lib/troupe TMPDIR=/var/lib/troupe
+# The marker is outside the volume, so that a container that restarts while the volume's disk is not mounted fails
+# instead of creating an empty node.
+ENV TROUPE_CREATED_MARKER=/var/tmp/troupe-created
 VOLUME /var/lib/troupe
 # `troupe dev` creates its data directory here.
 WORKDIR /var/lib/troupe

@@ -40,7 +40,10 @@ services:
     restart: unless-stopped
     stop_grace_period: 20s
     ports: ["127.0.0.1:3904:3904", "127.0.0.1:3903:3903"]
-    volumes: ["k2v:/var/lib/troupe"]
+    volumes:
+      - k2v:/var/lib/troupe
+      # The node records here that it has been created, and then fails to start if the disk of its data is not mounted.
+      - k2v-marker:/var/tmp
     read_only: true
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
@@ -75,5 +78,6 @@ secrets:
 
 volumes:
   k2v:
+  k2v-marker:
   s3-meta:
   s3-data:

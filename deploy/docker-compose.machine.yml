@@ -24,6 +24,8 @@ services:
       TROUPE_K2V_API__API_BIND_ADDR: ${CLUSTER_ADDRESS}:3904
     volumes:
       - node:/var/lib/troupe
+      # The node records here that it has been created, and then fails to start if the disk of its data is not mounted.
+      - marker:/var/tmp
       - ${CLUSTER_BACKUPS:-/dev/null}:/backups
     restart: unless-stopped
     stop_grace_period: 20s
@@ -33,3 +35,4 @@ services:
 
 volumes:
   node:
+  marker:

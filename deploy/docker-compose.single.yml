@@ -17,4 +17,5 @@ services:
 
 volumes:
   secrets:
+  markers:
   node1:

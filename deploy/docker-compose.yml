@@ -50,6 +50,9 @@ x-environment: &environment
 
 x-mounts:
   - &secrets secrets:/secrets:ro
+  # Each node records here that it has been created. If the disk of its data is not mounted, the node then fails to
+  # start instead of creating an empty cluster.
+  - &markers markers:/var/tmp
   # Backups go to a directory of the host, if one is set. They are not in a volume, because `down --volumes` would
   # delete them.
   - &backups ${CLUSTER_BACKUPS:-/dev/null}:/backups
@@ -76,12 +79,13 @@ services:
     environment:
       <<: *environment
       TROUPE_ZONE: zone1
+      TROUPE_CREATED_MARKER: /var/tmp/node1
       TROUPE_RPC_PUBLIC_ADDR: node1:3901
       TROUPE_ADMIN__PUBLIC_ENDPOINT: http://127.0.0.1:${CLUSTER_PORTS:-39}03
     ports:
       - ${CLUSTER_ADDRESS:-127.0.0.1}:${CLUSTER_PORTS:-39}04:3904
       - 127.0.0.1:${CLUSTER_PORTS:-39}03:3903
-    volumes: ["node1:/var/lib/troupe", *secrets, *backups]
+    volumes: ["node1:/var/lib/troupe", *secrets, *markers, *backups]
 
   node2:
     <<: *node
@@ -89,12 +93,13 @@ services:
     environment:
       <<: *environment
       TROUPE_ZONE: zone2
+      TROUPE_CREATED_MARKER: /var/tmp/node2
       TROUPE_RPC_PUBLIC_ADDR: node2:3901
       TROUPE_ADMIN__PUBLIC_ENDPOINT: http://127.0.0.1:${CLUSTER_PORTS:-39}13
     ports:
       - ${CLUSTER_ADDRESS:-127.0.0.1}:${CLUSTER_PORTS:-39}14:3904
       - 127.0.0.1:${CLUSTER_PORTS:-39}13:3903
-    volumes: ["node2:/var/lib/troupe", *secrets, *backups]
+    volumes: ["node2:/var/lib/troupe", *secrets, *markers, *backups]
 
   node3:
     <<: *node
@@ -102,12 +107,13 @@ services:
     environment:
       <<: *environment
       TROUPE_ZONE: zone3
+      TROUPE_CREATED_MARKER: /var/tmp/node3
       TROUPE_RPC_PUBLIC_ADDR: node3:3901
       TROUPE_ADMIN__PUBLIC_ENDPOINT: http://127.0.0.1:${CLUSTER_PORTS:-39}23
     ports:
       - ${CLUSTER_ADDRESS:-127.0.0.1}:${CLUSTER_PORTS:-39}24:3904
       - 127.0.0.1:${CLUSTER_PORTS:-39}23:3903
-    volumes: ["node3:/var/lib/troupe", *secrets, *backups]
+    volumes: ["node3:/var/lib/troupe", *secrets, *markers, *backups]
 
   node4:
     <<: *node
@@ -120,15 +126,17 @@ services:
     environment:
       <<: *environment
       TROUPE_ZONE: zone4
+      TROUPE_CREATED_MARKER: /var/tmp/node4
       TROUPE_RPC_PUBLIC_ADDR: node4:3901
       TROUPE_ADMIN__PUBLIC_ENDPOINT: http://127.0.0.1:${CLUSTER_PORTS:-39}33
     ports:
       - ${CLUSTER_ADDRESS:-127.0.0.1}:${CLUSTER_PORTS:-39}34:3904
       - 127.0.0.1:${CLUSTER_PORTS:-39}33:3903
-    volumes: ["node4:/var/lib/troupe", *secrets, *backups]
+    volumes: ["node4:/var/lib/troupe", *secrets, *markers, *backups]
 
 volumes:
   secrets:
+  markers:
   node1:
   node2:
   node3:

@@ -47,6 +47,18 @@ pub enum CorsError {
         /// The rejected text.
         pattern: String,
     },
+    /// No browser sends an origin that matches the pattern.
+    #[error(
+        "CORS rule {rule}: the origin `{origin}` can never match, because {reason}. Write it like `https://app.example` \
+         or `http://localhost:5173`"
+    )]
+    Origin {
+        /// The number of the rule, counted from 1.
+        rule: usize,
+        /// The rejected text.
+        origin: String,
+        reason: &'static str,
+    },
     /// A method is unknown or in lower case.
     #[error(
         "CORS rule {rule}: `{method}` is not one of GET, HEAD, PUT, POST, DELETE, SEARCH, OPTIONS, *"
@@ -74,6 +86,56 @@ pub fn check_cors_rules(rules: &[CorsRule]) -> Result<(), CorsError> {
     (1..)
         .zip(rules)
         .try_for_each(|(number, rule)| rule.check(number))
+}
+
+/// Checks that a browser can send an origin that matches each origin pattern of `rules`.
+///
+/// Only rules that an operator enters are checked in this way. A restore or an import must accept
+/// rules that are already stored.
+///
+/// # Errors
+/// [`CorsError::Origin`]
+pub fn check_cors_origins(rules: &[CorsRule]) -> Result<(), CorsError> {
+    for (number, rule) in (1..).zip(rules) {
+        for origin in &rule.allowed_origins {
+            if let Some(reason) = why_origin_never_matches(origin) {
+                return Err(CorsError::Origin {
+                    rule: number,
+                    origin: origin.clone(),
+                    reason,
+                });
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the reason why no `Origin` header (RFC 6454) matches `pattern`, or `None` if one can.
+fn why_origin_never_matches(pattern: &str) -> Option<&'static str> {
+    let (scheme, host) = match pattern.split_once("://") {
+        Some(parts) => parts,
+        None if pattern == "null" => return None,
+        // The wildcard stands for at least the end of the scheme.
+        None => match pattern.split_once('*') {
+            Some((scheme, host)) if !scheme.contains(['.', ':']) => (scheme, host),
+            _ => return Some("it has no scheme"),
+        },
+    };
+
+    // The ids of browser extensions may have capitals.
+    let is_web = ["", "http", "https"].contains(&scheme);
+    let has_capitals = |text: &str| text.contains(|c: char| c.is_ascii_uppercase());
+    let has_default_port = matches!(
+        (scheme, host.rsplit_once(':')),
+        ("http", Some((_, "80"))) | ("https", Some((_, "443")))
+    );
+    if host.contains(['/', '?', '#', '@', ',']) {
+        Some("an origin ends after its host and port, without a slash")
+    } else if has_capitals(scheme) || (is_web && has_capitals(host)) {
+        Some("browsers send it in lower case")
+    } else {
+        has_default_port.then_some("browsers omit the default port")
+    }
 }
 
 impl CorsRule {
@@ -151,6 +213,38 @@ mod tests {
             CorsRule::default(),
             Err("CORS rule 1: it names no origin or no method"),
         );
+    }
+
+    #[test]
+    fn an_origin_is_refused_only_if_no_browser_can_send_it() {
+        for origin in [
+            "*",
+            "null",
+            "*.example",
+            "http*",
+            "https://*",
+            "http://localhost:*",
+            "http://[::1]:5173",
+            "http://app.example:443",
+            "capacitor://localhost",
+            "safari-web-extension://3E9A",
+            "file://",
+        ] {
+            assert_eq!(why_origin_never_matches(origin), None, "{origin}");
+        }
+        for origin in [
+            "https://app.example/",
+            "https://app.example/*",
+            "*.example/",
+            "app.example",
+            "localhost:*",
+            "https://App.example",
+            "HTTPS://app.example",
+            "https://app.example:443",
+            "https://a.example,https://b.example",
+        ] {
+            assert!(why_origin_never_matches(origin).is_some(), "{origin}");
+        }
     }
 
     #[test]

@@ -15,7 +15,7 @@ use troupe_base::ids::BucketId;
 pub struct Revocation {
     pub key: KeyId,
     /// The user whose credentials are revoked. Revoking a prefix also revokes the credentials for
-    /// that prefix that have a subject.
+    /// the prefixes that it covers, with or without a subject.
     pub user: User,
     pub bucket: BucketId,
     /// The aliases that the bucket had at the time of the revocation. Credentials that name one of

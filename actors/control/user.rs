@@ -12,13 +12,14 @@ use troupe_base::ids::PartitionKey;
 /// subject or by the partition-key prefix that the credentials allow.
 ///
 /// Usage is accounted to the credentials' subject, or to their prefix if they have no subject.
-/// Revoking either the subject or the prefix revokes the credentials. The order of the variants is
-/// part of the stored format.
+/// Revoking the subject, or any prefix that [covers](crate::PartitionScope) the credentials' prefix,
+/// revokes the credentials. The order of the variants is part of the stored format.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum User {
     /// The temporary credentials that allow all partitions instead of a prefix.
     AllPartitions,
-    /// The temporary credentials that are restricted to exactly this partition-key prefix.
+    /// The temporary credentials that are restricted to this prefix, or to the partition with this
+    /// key.
     Prefix(PartitionKey),
     /// The temporary credentials with this subject, regardless of their prefix.
     Subject(Subject),

@@ -5,6 +5,7 @@
 //! from other nodes. `totals` counts how much each bucket stores, and [`quota`] reserves quota for
 //! each write before it is sent to a replica.
 
+mod issuer_clocks;
 mod origins;
 mod peer_reads;
 pub mod quota;
@@ -14,6 +15,7 @@ mod revocations;
 mod service;
 mod totals;
 
+pub use issuer_clocks::ISSUED_AHEAD_STEP_MS;
 pub use origins::{BackupHistory, BucketOrigin, ClusterHistory};
 pub use replicas::Replicas;
 pub use revocation_cache::UserRevocations;

@@ -1,5 +1,6 @@
 //! The entry point for all reads and writes.
 
+use crate::issuer_clocks::IssuerClocks;
 use crate::quota::{CallerQuotas, QuotaReservation, QuotaScope, QuotaScopes, WriteDemand};
 use crate::revocation_cache::RevocationCache;
 use crate::service::ReplicaService;
@@ -50,6 +51,7 @@ struct Operations {
     watched_buckets: WatchedBuckets,
     quotas: QuotaScopes,
     revocations: Arc<RevocationCache>,
+    issuer_clocks: IssuerClocks,
 }
 
 impl Replicas {
@@ -79,6 +81,7 @@ impl Replicas {
             watched_buckets: WatchedBuckets::default(),
             quotas: QuotaScopes::default(),
             revocations,
+            issuer_clocks: IssuerClocks::default(),
         });
         let replicas = Replicas {
             operations,
@@ -143,7 +146,7 @@ impl Replicas {
     /// Returns the totals of a bucket's partitions, and its largest partitions. Each queried node
     /// reads at most `rows_max` partitions.
     pub async fn largest_partitions(&self, bucket: BucketId, rows_max: u64) -> RangeTotals {
-        totals::of_prefix(self.router(), bucket, "", rows_max).await
+        totals::of_range(self.router(), bucket, &KeyRange::all(), rows_max).await
     }
 
     /// Returns the current layout. A layout change waits until all older `Layout` values are
@@ -634,6 +637,10 @@ impl Replicas {
 
     pub(crate) fn revocation_cache(&self) -> &RevocationCache {
         &self.operations.revocations
+    }
+
+    pub(crate) fn issuer_clocks(&self) -> &IssuerClocks {
+        &self.operations.issuer_clocks
     }
 
     /// Returns the router through which this node sends requests to replicas.

@@ -1,6 +1,6 @@
 //! A node's in-memory cache of the revocations of temporary credentials.
 
-use futures_util::future::OptionFuture;
+use futures_util::future::select_all;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -14,10 +14,7 @@ use troupe_quorum::ReadError;
 /// The cached revocations that may apply to one set of temporary credentials. The node keeps them
 /// up to date for as long as a request holds a clone of this value.
 #[derive(Clone, Debug)]
-pub struct UserRevocations {
-    pub(crate) of_prefix: CacheEntry,
-    pub(crate) of_subject: Option<CacheEntry>,
-}
+pub struct UserRevocations(pub(crate) Arc<[CacheEntry]>);
 
 /// The cached revocations for one partition prefix or one subject of an access key.
 #[derive(Clone, Debug, Default)]
@@ -51,7 +48,7 @@ impl UserRevocations {
     /// [`ReadError::Unavailable`] if no revocation matches, but the cache is too old to rule out a
     /// missed revocation.
     pub fn any(&self, mut covers: impl FnMut(&Revocation) -> bool) -> Result<bool, ReadError> {
-        let entries = || std::iter::once(&self.of_prefix).chain(&self.of_subject);
+        let entries = || self.0.iter();
         // Check freshness before searching. Otherwise a refresh between the two steps could make an
         // entry count as fresh although its new revocations were not searched.
         let is_complete = entries().all(CacheEntry::is_fresh);
@@ -67,15 +64,8 @@ impl UserRevocations {
     /// credentials' prefix or subject. Revocations count from this call on, not from the first poll
     /// of the future.
     pub fn changed(&self) -> impl Future<Output = ()> + '_ {
-        let of_prefix = self.of_prefix.changed();
-        let of_subject = OptionFuture::from(self.of_subject.as_ref().map(CacheEntry::changed));
-        async move {
-            tokio::select! {
-                biased;
-                () = of_prefix => {}
-                Some(()) = of_subject => {}
-            }
-        }
+        let changes = select_all(self.0.iter().map(|entry| Box::pin(entry.changed())));
+        async move { _ = changes.await }
     }
 }
 
@@ -173,15 +163,13 @@ mod tests {
         };
         let of_subject = CacheEntry::default();
         of_subject.learn(vec![revocation.clone()], Some(lease_now()));
-        let known = UserRevocations {
-            of_prefix: CacheEntry::default(),
-            of_subject: Some(of_subject),
-        };
+        let of_prefix = CacheEntry::default();
+        let known = UserRevocations([of_prefix.clone(), of_subject].into());
 
         // The prefix's read ends while the subject's entry is searched.
         let is_revoked = known.any(|_| {
             let found = vec![revocation.clone()];
-            known.of_prefix.learn(found, Some(lease_now()));
+            of_prefix.learn(found, Some(lease_now()));
             false
         });
         assert!(matches!(is_revoked, Err(ReadError::Unavailable)));

@@ -127,18 +127,15 @@ pub(super) async fn idempotency_records_of_others(router: &Router, pool: Idempot
         .fold(0, u64::saturating_add)
 }
 
-/// Counts the cluster-wide totals of the partitions of `bucket` whose keys start with `prefix`.
+/// Counts the cluster-wide totals of the partitions of `bucket` whose keys are in `range`.
 /// Each node reads at most `rows_max` partitions.
-pub(super) async fn of_prefix(
+pub(super) async fn of_range(
     router: &Router,
     bucket: BucketId,
-    prefix: &str,
+    range: &KeyRange,
     rows_max: u64,
 ) -> RangeTotals {
-    let count = |(node, shards)| {
-        let range = KeyRange::prefix(prefix);
-        count_at(router, node, bucket, range, shards, rows_max)
-    };
+    let count = |(node, shards)| count_at(router, node, bucket, range.clone(), shards, rows_max);
 
     let mut found = count((router.node(), ShardIndex::all().collect()))
         .await

@@ -154,6 +154,13 @@ export type Scope = { prefix: string; allPartitions?: false } | {
   prefix?: never
 }
 
+/** Selects the partitions of temporary credentials: a `Scope`, or exactly one partition. */
+export type DelegationScope = (Scope & { partition?: never }) | {
+  partition: string
+  prefix?: never
+  allPartitions?: false
+}
+
 export interface WatchOptions {
   /** Stops the watch. The `for await` loop then ends without an error. */
   signal?: AbortSignal
@@ -412,7 +419,10 @@ export class Bucket {
    */
   watch(options: WatchOptions & Scope): AsyncGenerator<Change, void>
   /**
-   * Derives temporary credentials for the partitions with a given prefix, or for all partitions.
+   * Derives temporary credentials for the partitions under `prefix`, for one `partition`, or for all
+   * partitions. `prefix` must end with a separator, which is an ASCII character other than a letter
+   * or a digit, such as `/`.
+   *
    * They are valid for `expiresIn` seconds, at most a year. Sends no request. The credentials are
    * read-only unless `write` is set, and never allow more than the access key does at the time they
    * are used.
@@ -422,7 +432,7 @@ export class Bucket {
    * together. `storedBytes` still applies to the prefix, not to the subject.
    */
   delegate(
-    policy: Scope & Limits & {
+    policy: DelegationScope & Limits & {
       expiresIn: number
       subject?: string
       read?: boolean
@@ -430,8 +440,9 @@ export class Bucket {
     },
   ): Promise<Credentials>
   /**
-   * Revokes the temporary credentials that this access key has issued so far for exactly this
-   * prefix, with or without a subject. Credentials that are issued later are valid.
+   * Revokes the temporary credentials that this access key has issued so far for this prefix or
+   * partition key, with or without a subject. A prefix that ends with a separator also covers the
+   * prefixes and partitions below it. Credentials that are issued later are valid.
    */
   revoke(prefix: string, options?: CallOptions): Promise<void>
   /**
@@ -440,9 +451,9 @@ export class Bucket {
    */
   revoke(options: CallOptions & { subject: string }): Promise<void>
   /**
-   * Deletes all partitions whose keys begin with `prefix`, which must not be empty, and returns the
-   * number of items that it found. Requires read and write permission. Credentials that cover only
-   * part of the prefix see and delete only that part.
+   * Deletes all partitions whose keys begin with `prefix`, which must end with a separator such as
+   * `/`, and returns the number of items that it found. Throws `Denied` unless the credentials may
+   * read and write everything under the prefix.
    *
    * Revoke the writers' credentials first. To catch writes that are still in flight, the call makes
    * another pass after a second, and returns only when such a pass finds nothing. A write that is

@@ -44,7 +44,8 @@ services:
       TROUPE_DEFAULT_KEY_FILE: /secrets/default_key
       TROUPE_ADMIN__PUBLIC_ENDPOINT: http://127.0.0.1:${NOTES_CONSOLE_PORT:-3903}
     ports: ["127.0.0.1:${NOTES_CONSOLE_PORT:-3903}:3903"]
-    volumes: ["troupe:/var/lib/troupe", "secrets:/secrets:ro"]
+    # The marker keeps the node from starting empty if the disk of its data is not mounted.
+    volumes: ["troupe:/var/lib/troupe", "marker:/var/tmp", "secrets:/secrets:ro"]
     restart: unless-stopped
     stop_grace_period: 20s
 
@@ -84,5 +85,6 @@ services:
 volumes:
   secrets:
   troupe:
+  marker:
   socket:
   proxy:

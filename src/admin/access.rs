@@ -201,7 +201,11 @@ impl PortTokens {
     ) -> Result<Caller, AdminError> {
         let is_metrics = audience == Audience::Scrapers;
         if self.is_open_to(audience) {
-            return Ok(Caller::Reader);
+            // A token is optional here, but a scraper that has one also sees names.
+            let given = bearer(headers).filter(|_| is_metrics);
+            let login = given.and_then(|given| self.identify(given, snapshot, now));
+            let caller = login.and_then(|login| login.authorise(name, snapshot, now));
+            return Ok(caller.unwrap_or(Caller::Reader));
         }
 
         let is_unconfigured =

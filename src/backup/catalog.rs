@@ -10,7 +10,8 @@ use std::num::NonZeroU64;
 use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_causality::MarkerKeys;
 use troupe_control::{
-    AccessKey, Bucket, ControlSnapshot, CorsRule, Imported, Limits, Permissions, Prefixes, Quotas,
+    AccessKey, Bucket, ControlSnapshot, CorsRule, Imported, Limits, PartitionScope, Permissions,
+    Prefixes, Quotas,
 };
 use troupe_quorum::message::HistoryEntry;
 
@@ -226,16 +227,12 @@ fn lower_limits(first: Limits, second: Limits) -> Limits {
 /// Narrows `prefix` to the partition keys that the prefix `other` also matches. `None` matches all
 /// keys. Returns `false` if the two prefixes have no key in common.
 fn narrow(prefix: &mut Option<PartitionKey>, other: Option<&PartitionKey>) -> bool {
-    let Some(other) = other else { return true };
-    if prefix
-        .as_ref()
-        .is_none_or(|own| other.as_str().starts_with(own.as_str()))
-    {
-        *prefix = Some(other.clone());
+    let own = PartitionScope::of_permission(prefix.as_ref());
+    let both = own.intersection(PartitionScope::of_permission(other));
+    if let Some(both) = &both {
+        *prefix = PartitionKey::new(both.name()).ok();
     }
-    prefix
-        .as_ref()
-        .is_some_and(|own| own.as_str().starts_with(other.as_str()))
+    both.is_some()
 }
 
 impl KeyEntry {

@@ -1,8 +1,8 @@
 use super::client::{Client, ClientError};
 use super::error::CliError;
+use super::prefix;
 use super::report::{Report, confirm, fields, table};
 use super::search::{find_bucket, find_key};
-use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use reqwest::StatusCode;
 use serde_json::json;
@@ -13,7 +13,9 @@ use troupe_admin::model::{
     CreateBucketRequest, DeletedBucketResp, GetBucketInfoKey, GetBucketInfoResponse,
     ListBucketsResponseItem, ListLargestPartitionsResponse, UpdateBucketRequestBody,
 };
+use troupe_base::ids::PartitionKey;
 use troupe_config::Bytes;
+use troupe_control::PartitionScope;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BucketCommand {
@@ -140,10 +142,13 @@ pub(super) struct AllowArgs {
 
 #[derive(Debug, Default, Args)]
 struct Extent {
-    /// Restrict the given permissions to partition keys with this prefix, replacing any previous
-    /// prefix
-    #[arg(long, conflicts_with_all = ["owner", "whole_bucket"], value_parser = NonEmptyStringValueParser::new())]
-    prefix: Option<String>,
+    /// Restrict the given permissions to partition keys with this prefix, which must end with a
+    /// separator such as `/`. Replaces any previous restriction
+    #[arg(long, conflicts_with_all = ["owner", "whole_bucket"], value_parser = prefix::prefix)]
+    prefix: Option<PartitionKey>,
+    /// Restrict the given permissions to exactly this partition. Replaces any previous restriction
+    #[arg(long, value_name = "KEY", conflicts_with_all = ["owner", "whole_bucket", "prefix"], value_parser = prefix::partition_of_permission)]
+    partition: Option<PartitionKey>,
     /// Remove the prefix restriction from the given permissions. Without this option, a restricted
     /// key stays restricted
     #[arg(long)]
@@ -478,7 +483,10 @@ async fn change_permissions(
         bucket_id: bucket.id,
         access_key_id: access_key_id.clone(),
         permissions,
-        prefix: extent.prefix,
+        prefix: extent
+            .prefix
+            .or(extent.partition)
+            .map(|name| name.as_str().to_owned()),
         whole_bucket: extent.whole_bucket,
     };
     let bucket: GetBucketInfoResponse = client.post(call, &[], &request).await?;
@@ -549,15 +557,11 @@ async fn cors(client: &Client, args: CorsArgs) -> Result<Report, CliError> {
     ))
 }
 
-/// The two accepted formats of a CORS file.
+/// A CORS file in the format of S3's tools. The other accepted format is a plain list of rules.
 #[derive(serde::Deserialize)]
-#[serde(untagged)]
-enum CorsFile {
-    List(Vec<ApiCorsRule>),
-    S3 {
-        #[serde(rename = "CORSRules")]
-        rules: Vec<ApiCorsRule>,
-    },
+struct S3CorsFile {
+    #[serde(rename = "CORSRules")]
+    rules: Vec<ApiCorsRule>,
 }
 
 fn read_rules(path: &Path) -> Result<Vec<ApiCorsRule>, CliError> {
@@ -565,13 +569,23 @@ fn read_rules(path: &Path) -> Result<Vec<ApiCorsRule>, CliError> {
         path: path.to_owned(),
         source,
     })?;
-    let rules = serde_json::from_slice(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text));
-    match rules.map_err(|source| CliError::CorsFile {
+    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text);
+    parse_rules(text).map_err(|source| CliError::CorsFile {
         path: path.to_owned(),
         source,
-    })? {
-        CorsFile::List(rules) | CorsFile::S3 { rules } => Ok(rules),
-    }
+    })
+}
+
+/// Parses a CORS file. An error names the field and the line of the mistake.
+fn parse_rules(text: &[u8]) -> Result<Vec<ApiCorsRule>, Box<dyn std::error::Error + Send + Sync>> {
+    let mut json = serde_json::Deserializer::from_slice(text);
+    let rules = if text.trim_ascii_start().starts_with(b"{") {
+        serde_path_to_error::deserialize::<_, S3CorsFile>(&mut json)?.rules
+    } else {
+        serde_path_to_error::deserialize(&mut json)?
+    };
+    json.end()?;
+    Ok(rules)
 }
 
 /// Formats permissions as `RWO` (read, write, owner), with a dash for each missing permission.
@@ -585,11 +599,15 @@ pub(super) fn permission_text(
     let letters =
         [(read, 'R'), (write, 'W'), (owner, 'O')].map(|(is_set, c)| if is_set { c } else { '-' });
     let letters = String::from_iter(letters);
-    match (read_prefix, write_prefix) {
+    let extent = |prefix| match PartitionScope::of_prefix(prefix) {
+        PartitionScope::Under(prefix) => format!("under {prefix:?}"),
+        PartitionScope::One(key) => format!("only {key:?}"),
+    };
+    match (read_prefix.map(extent), write_prefix.map(extent)) {
         (None, None) => letters,
-        (Some(read), Some(write)) if read == write => format!("{letters} (under {read:?})"),
-        (Some(read), Some(write)) => format!("{letters} (R under {read:?}, W under {write:?})"),
-        (Some(read), None) => format!("{letters} (R under {read:?})"),
-        (None, Some(write)) => format!("{letters} (W under {write:?})"),
+        (Some(read), Some(write)) if read == write => format!("{letters} ({read})"),
+        (Some(read), Some(write)) => format!("{letters} (R {read}, W {write})"),
+        (Some(read), None) => format!("{letters} (R {read})"),
+        (None, Some(write)) => format!("{letters} (W {write})"),
     }
 }

@@ -5,15 +5,16 @@ use super::client::Client;
 use super::error::CliError;
 use super::expiration::time_from_now;
 use super::limit_args::LimitArgs;
+use super::prefix;
 use super::report::Report;
 use super::search::{find_bucket, find_key, find_key_with_secret};
-use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args};
 use jiff::Timestamp;
 use serde_json::json;
 use troupe_admin::model::{GetKeyInfoResponse, KeyInfoBucketResponse, RevokeCredentialsRequest};
 use troupe_base::clock::wall_now;
-use troupe_control::Subject;
+use troupe_base::ids::PartitionKey;
+use troupe_control::{PartitionScope, Subject};
 use troupe_gateway::http::delegation::Policy;
 use troupe_gateway::http::sigv4::session_secret;
 
@@ -25,9 +26,12 @@ struct ScopeArgs {
     /// The bucket; may be omitted if the key has permissions on only one bucket
     #[arg(long)]
     bucket: Option<String>,
-    /// The prefix of the partition keys to which the credentials are restricted
-    #[arg(long, value_parser = NonEmptyStringValueParser::new(), group = "scope")]
-    prefix: Option<String>,
+    /// The prefix of the partition keys, which must end with a separator such as `/`
+    #[arg(long, value_parser = prefix::prefix, group = "scope")]
+    prefix: Option<PartitionKey>,
+    /// Instead of --prefix: the key of exactly one partition
+    #[arg(long, value_name = "KEY", value_parser = PartitionKey::new, group = "scope")]
+    partition: Option<PartitionKey>,
     /// Instead of --prefix: select only credentials without a prefix, which can access all
     /// partitions that the key can access
     #[arg(long, group = "scope")]
@@ -102,7 +106,8 @@ pub(super) async fn delegate(client: &Client, args: DelegateArgs) -> Result<Repo
 
     let policy = policy(&args, bucket).map_err(cannot)?;
     let token = policy.session_token();
-    Policy::parse(&token).map_err(|_| cannot("the prefix is too long"))?;
+    Policy::parse(&token)
+        .map_err(|_| cannot("the prefix is too long, or has too many separators"))?;
     let parent_secret = key
         .secret_access_key
         .as_deref()
@@ -125,8 +130,10 @@ pub(super) async fn revoke(client: &Client, args: RevokeArgs) -> Result<Report, 
         key,
         bucket,
         prefix,
+        partition,
         all_partitions,
     } = args.scope;
+    let prefix = prefix.or(partition).map(|name| name.as_str().to_owned());
     let subject = args.subject.map(|subject| subject.as_str().to_owned());
     let GetKeyInfoResponse {
         access_key_id,
@@ -172,8 +179,7 @@ pub(super) fn user_cell(prefix: Option<&str>, subject: Option<&str>) -> String {
 /// Returns the confirmation of a revocation, which states exactly which credentials were revoked.
 /// The cluster does not track issued credentials, so it cannot reject a mistyped prefix or subject.
 fn revoked_text(key: &str, prefix: Option<&str>, subject: Option<&str>) -> String {
-    const NEW_ONES: &str =
-        "New credentials will work immediately, unless a clock has just moved backwards.";
+    const NEW_ONES: &str = "New credentials will work immediately, unless a clock is wrong.";
     if let Some(subject) = subject {
         return format!(
             "The temporary credentials of the subject {subject:?} are revoked.\n{NEW_ONES}"
@@ -186,13 +192,11 @@ fn revoked_text(key: &str, prefix: Option<&str>, subject: Option<&str>) -> Strin
              `troupe key set {key} --expires-in 1s`, and give the backend a new one."
         );
     };
-    let mut text =
-        format!("The temporary credentials for exactly {prefix:?} are revoked.\n{NEW_ONES}");
-    if prefix.ends_with(char::is_alphanumeric) {
-        text += "\nThis prefix does not end with a separator. Credentials for a longer one stay valid: \
-                 `troupe top` shows the prefixes in use.";
-    }
-    text
+    let covered = match PartitionScope::of_prefix(prefix) {
+        PartitionScope::Under(_) => format!("{prefix:?} and everything below it"),
+        PartitionScope::One(_) => format!("the partition {prefix:?}"),
+    };
+    format!("The temporary credentials for {covered} are revoked.\n{NEW_ONES}")
 }
 
 /// Builds the policy for temporary credentials. Fails if the parent key lacks a requested
@@ -200,33 +204,33 @@ fn revoked_text(key: &str, prefix: Option<&str>, subject: Option<&str>) -> Strin
 ///
 /// The policy identifies the bucket by id, because a name could later refer to a different bucket.
 fn policy(args: &DelegateArgs, bucket: &KeyInfoBucketResponse) -> Result<Policy, &'static str> {
-    let asked = args.scope.prefix.as_deref().unwrap_or_default();
-    let overlaps = |granted: Option<&str>| {
-        granted.is_none_or(|granted| granted.starts_with(asked) || asked.starts_with(granted))
-    };
-    let may_read = bucket.permissions.read && overlaps(bucket.read_prefix.as_deref());
-    let may_write = bucket.permissions.write && overlaps(bucket.write_prefix.as_deref());
-    let read = args.read || !args.write;
-    let write = args.write;
-    if (read && !may_read) || (write && !may_write) {
-        return Err("it lacks the permission for this part of the bucket");
-    }
-
     let expires = u64::try_from(args.expires_in.as_second()).unwrap_or(0);
-    let prefix = args.scope.prefix.clone();
+    let text = |name: &PartitionKey| name.as_str().to_owned();
     let all_partitions = args.scope.all_partitions;
     let limits = args.limits.changes().unwrap_or_default();
-    Ok(Policy {
+    let policy = Policy {
         expires,
         bucket: bucket.id.clone(),
-        prefix,
+        prefix: args.scope.prefix.as_ref().map(text),
+        partition: args.scope.partition.as_ref().map(text),
         all_partitions,
         subject: args.subject.clone(),
-        read,
-        write,
+        read: args.read || !args.write,
+        write: args.write,
         issued: Some(wall_now().0),
         requests_per_second: limits.requests_per_second.flatten(),
         bytes_per_second: limits.bytes_per_second.flatten(),
         stored_bytes: limits.stored_bytes.flatten(),
-    })
+    };
+
+    let overlaps = |granted: Option<&str>| {
+        let granted = PartitionScope::of_prefix(granted.unwrap_or_default());
+        granted.intersection(policy.scope()).is_some()
+    };
+    let may_read = bucket.permissions.read && overlaps(bucket.read_prefix.as_deref());
+    let may_write = bucket.permissions.write && overlaps(bucket.write_prefix.as_deref());
+    if (policy.read && !may_read) || (policy.write && !may_write) {
+        return Err("it lacks the permission for this part of the bucket");
+    }
+    Ok(policy)
 }

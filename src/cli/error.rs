@@ -91,6 +91,10 @@ pub(super) enum CliError {
         "the default key is missing: set both {prefix}_DEFAULT_ACCESS_KEY and {prefix}_DEFAULT_SECRET_KEY"
     )]
     DefaultKeyMissing { prefix: &'static str },
+    #[error(
+        "the default key's secret is a placeholder such as ${{NAME}}, which Troupe does not expand: give the secret itself"
+    )]
+    DefaultKeyPlaceholder,
     #[error("the file of the default key, {}: {source}", .path.display())]
     KeyFile {
         path: PathBuf,
@@ -167,7 +171,7 @@ pub(super) enum CliError {
     #[error("{} does not hold a list of CORS rules: {source}", .path.display())]
     CorsFile {
         path: PathBuf,
-        source: serde_json::Error,
+        source: Box<dyn std::error::Error + Send + Sync>,
     },
     #[error("cannot write {}: {source}", .path.display())]
     WriteFile {

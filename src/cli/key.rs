@@ -60,7 +60,9 @@ pub(super) enum KeyCommand {
     Deny(AllowArgs),
     /// Derive temporary credentials for a bucket, or a part of it, from an access key
     Delegate(DelegateArgs),
-    /// Revoke all temporary credentials issued so far for exactly one prefix or subject
+    /// Revoke all temporary credentials issued so far for one prefix, partition or subject
+    ///
+    /// --prefix also revokes the credentials for the prefixes and partitions below it.
     ///
     /// --all-partitions revokes only credentials without a prefix: users with a prefix keep their
     /// access. To lock out everybody, disable the key with `troupe key set KEY --expires-in 1s`,

@@ -34,6 +34,7 @@ mod manual;
 mod meta;
 mod node;
 mod owner;
+mod prefix;
 mod provision;
 mod remote;
 mod repair;
@@ -304,6 +305,7 @@ async fn run(cli: Cli, build: Build) -> Result<(), CliError> {
         Command::Node(node::NodeCommand::Init) if remote.is_none() => {
             node::id_from_files(&Config {
                 create_if_missing: true,
+                created_marker: None,
                 ..load()?
             })
         }

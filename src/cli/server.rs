@@ -6,7 +6,7 @@ use clap::Args;
 use std::path::PathBuf;
 use tokio::signal::unix::{SignalKind, signal};
 use troupe_admin::Build;
-use troupe_config::{Config, Secret, cleaned, variable};
+use troupe_config::{Config, Secret, cleaned, is_placeholder, variable};
 use troupe_control::Alias;
 use troupe_gateway::watchdog;
 use troupe_node::{Node, NodeError, await_bind_addrs};
@@ -70,6 +70,12 @@ pub(super) async fn run(
     let bucket = default_bucket(args.default_bucket)?;
     let may_be_open = config.allow_world_readable_secrets;
     let key = default_key(args.default_key, args.default_key_file, may_be_open)?;
+    if key
+        .as_ref()
+        .is_some_and(|key| is_placeholder(key.secret.reveal()))
+    {
+        return Err(CliError::DefaultKeyPlaceholder);
+    }
     if args.default_access_key && key.is_none() {
         return Err(CliError::DefaultKeyMissing { prefix: "GARAGE" });
     }

@@ -15,6 +15,9 @@ pub struct Config {
     pub metadata_dir: PathBuf,
     /// Whether to initialize a new node if `metadata_dir` does not contain a node.
     pub create_if_missing: bool,
+    /// A file on another disk than `metadata_dir` that records that the node has been created. Once
+    /// the file exists, an empty `metadata_dir` does not become a new node.
+    pub created_marker: Option<PathBuf>,
     /// The number of nodes that store each item.
     pub replication_factor: NonZeroUsize,
     /// How many replicas a read or a write waits for.
@@ -248,6 +251,7 @@ impl Config {
         Config {
             metadata_dir,
             create_if_missing: true,
+            created_marker: None,
             replication_factor: NonZeroUsize::MIN,
             consistency_mode: ConsistencySetting::Consistent,
             allow_world_readable_secrets: false,

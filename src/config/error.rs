@@ -52,6 +52,17 @@ pub enum ConfigError {
         origin: Origin,
         nearest: Option<&'static str>,
     },
+    /// An environment variable is unknown, and looks like a mistake for a known variable.
+    #[error("unknown environment variable {name}{}", did_you_mean(.nearest.as_deref()))]
+    UnknownVariable {
+        name: String,
+        nearest: Option<String>,
+    },
+    #[error(
+        "{origin}: the value of `{key}` is a placeholder such as ${{NAME}}, which Troupe does not expand: write the \
+         value itself, or set the key's environment variable"
+    )]
+    Placeholder { key: &'static str, origin: Origin },
     /// A section's name is used as a key.
     #[error("{origin}: `{key}` is a section: write [{key}], and its keys below")]
     NotASection { key: String, origin: Origin },

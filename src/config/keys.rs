@@ -88,11 +88,12 @@ pub(super) const KEYS: &[ConfigKey] = &[
     key!("garage.admin_token", secret => garage.get_or_insert_default().token),
     key!("garage.admin_token_file", secret_file => garage.get_or_insert_default().token),
     key!("troupe.create_if_missing", flag => create_if_missing),
+    key!("troupe.created_marker", path => created_marker),
     key!("troupe.bootstrap_expect", count => bootstrap.expect),
     key!("troupe.zone", text => bootstrap.zone),
     key!("troupe.capacity", capacity => bootstrap.capacity_bytes),
     key!("troupe.durability", durability => store.durability),
-    key!("troupe.http_workers", threads => http_workers),
+    key!("troupe.http_workers", http_workers => http_workers),
     key!("troupe.connections_max", count => connections_max),
     key!("troupe.shard_workers", threads => shard_workers),
     key!("troupe.value_bytes_max", limit => requests.value_bytes_max),
@@ -242,6 +243,26 @@ pub(super) fn nearest(path: &str) -> Option<&'static str> {
         .chain(IGNORED_SECTIONS);
     let (distance, candidate) = known.map(|known| (closeness(known), known)).min()?;
     (distance <= 2.max(path.len() / 4)).then_some(candidate)
+}
+
+/// Returns all environment variables that Troupe reads to configure a node.
+pub(super) fn variables() -> impl Iterator<Item = String> {
+    let of_keys = KEYS.iter().flat_map(ConfigKey::variables);
+    of_keys.chain(OTHER_VARIABLES.map(str::to_owned))
+}
+
+/// Returns the known variable for which the unknown variable `name` is probably a mistake: a typo,
+/// or a key without its section.
+pub(super) fn nearest_variable(name: &str) -> Option<String> {
+    let own = name.strip_prefix("TROUPE_");
+    // Garage and its tools have further variables, so only a single edit counts as a typo there.
+    let edits_max = own.map_or(1, |own| (own.len() / 3).min(3));
+    let edits = |known: &str| match known.split_once("__") {
+        Some((_, key)) if Some(key) == own => 1,
+        _ => strsim::damerau_levenshtein(known, name),
+    };
+    let (edits, nearest) = variables().map(|known| (edits(&known), known)).min()?;
+    (edits <= edits_max).then_some(nearest)
 }
 
 #[cfg(test)]

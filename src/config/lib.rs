@@ -13,6 +13,7 @@ mod config;
 mod error;
 mod keys;
 mod load;
+mod placeholder;
 mod secret;
 mod settings;
 #[cfg(test)]
@@ -26,5 +27,6 @@ pub use config::{
 };
 pub use error::{ConfigError, Origin};
 pub use load::{DEFAULT_FILES, environment};
+pub use placeholder::is_placeholder;
 pub use secret::{Secret, SecretFileError, cleaned, variable};
-pub use value::{Bytes, NotBytes, duration};
+pub use value::{Bytes, HTTP_WORKERS_MAX, NotBytes, duration};

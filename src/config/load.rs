@@ -16,6 +16,10 @@ use troupe_causality::Item;
 /// The paths that are searched for the configuration file by default, in order.
 pub const DEFAULT_FILES: [&str; 2] = ["/etc/troupe.toml", "/etc/garage.toml"];
 
+/// The maximum size of the configuration file in bytes. A larger file was probably given by mistake,
+/// and is rejected without being read to its end.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
 impl Config {
     /// Loads the configuration from `file`, or from the first of [`DEFAULT_FILES`] that exists if
     /// `file` is `None`. This process's environment variables override the file.
@@ -31,7 +35,14 @@ impl Config {
             source,
         })?;
         let settings = Settings::read(&chosen, &text, &environment())?;
-        config_of(&settings, Some(mode))
+        let mut config = config_of(&settings, Some(mode))?;
+
+        // A relative path names another directory at each place from which the node is started.
+        // Only one of those places may create a node, so that there is never a second, empty node.
+        if config.metadata_dir.is_relative() && !is_in_working_directory(&chosen) {
+            config.create_if_missing = false;
+        }
+        Ok(config)
     }
 
     /// Builds a configuration from a file's `text` and `environment`. `file` is used only in
@@ -56,11 +67,28 @@ pub fn environment() -> BTreeMap<String, String> {
 }
 
 fn read_with_mode(path: &Path) -> io::Result<(String, u32)> {
-    let mut file = File::open(path)?;
+    let file = File::open(path)?;
     let mode = file.metadata()?.permissions().mode() & 0o7777;
-    let mut text = String::new();
-    file.read_to_string(&mut text)?;
-    Ok((text, mode))
+    let mut bytes = Vec::new();
+    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        let message = format!(
+            "it is larger than {} MiB: check the path",
+            FILE_BYTES_MAX >> 20
+        );
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
+    }
+    Ok((io::read_to_string(bytes.as_slice())?, mode))
+}
+
+/// Returns whether the directory that contains `file` is this process's working directory.
+fn is_in_working_directory(file: &Path) -> bool {
+    let here = Path::new(".");
+    let folder = here
+        .join(file)
+        .parent()
+        .and_then(|folder| folder.canonicalize().ok());
+    folder.is_some() && folder == here.canonicalize().ok()
 }
 
 /// Returns the first of `DEFAULT_FILES` that exists. A path whose existence cannot be checked is

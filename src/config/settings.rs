@@ -3,6 +3,7 @@
 use super::config::Config;
 use super::error::{ConfigError, Origin};
 use super::keys::{self, ConfigKey, KEYS};
+use super::placeholder::is_placeholder;
 use super::secret::cleaned;
 use super::value::Setting;
 use std::collections::BTreeMap;
@@ -36,6 +37,7 @@ impl Settings {
         };
         settings.read_file(text)?;
         settings.read_environment(environment);
+        settings.check_unknown_variables(environment)?;
         Ok(settings)
     }
 
@@ -73,6 +75,13 @@ impl Settings {
             else {
                 continue;
             };
+            if value.as_str().map(cleaned).is_some_and(is_placeholder) {
+                return Err(ConfigError::Placeholder {
+                    key: key.path,
+                    origin: origin.clone(),
+                });
+            }
+
             let open_files_are_allowed = config.allow_world_readable_secrets;
             store(
                 config,
@@ -119,9 +128,9 @@ impl Settings {
                 .filter(|b| **b == b'\n')
                 .count()
         };
-        let path = self.file.clone();
+        let file = self.file.clone();
         let syntax = |message: &str, span: Option<std::ops::Range<usize>>| ConfigError::Syntax {
-            path: path.clone(),
+            path: file.clone(),
             line: line_of(span.map_or(0, |span| span.start)),
             message: message.to_owned(),
         };
@@ -133,7 +142,7 @@ impl Settings {
 
         for (name, value) in document.get_ref() {
             let origin = |name: &Spanned<_>| Origin::File {
-                path: self.file.clone(),
+                path: file.clone(),
                 line: line_of(name.span().start),
             };
             let path = name.get_ref().as_ref();
@@ -144,12 +153,9 @@ impl Settings {
 
             match (value.get_ref(), &values[path]) {
                 (DeValue::Table(section), toml::Value::Table(values)) if keys::is_section(path) => {
-                    let places: Vec<_> = section
-                        .keys()
-                        .map(|key| (key.get_ref(), origin(key)))
-                        .collect();
-                    for (key, origin) in places {
-                        self.set(&format!("{path}.{key}"), &values[key.as_ref()], origin)?;
+                    for key in section.keys() {
+                        let name = key.get_ref().as_ref();
+                        self.set(&format!("{path}.{name}"), &values[name], origin(key))?;
                     }
                 }
                 _ if keys::is_section(path) => {
@@ -204,7 +210,6 @@ impl Settings {
                 }
             }
         }
-        self.record_unknown_variables(environment);
     }
 
     /// Removes the configuration file's setting of the other variant of the secret `key` (`x` for
@@ -219,37 +224,35 @@ impl Settings {
         }
     }
 
-    /// Adds a notice for each unknown `TROUPE_` environment variable, with a suggestion if a known
-    /// name is similar.
+    /// Fails if an environment variable looks like a mistake for a known variable, because the
+    /// setting that was meant would silently keep its default.
     ///
-    /// An unknown variable is not an error, because orchestrators set `TROUPE_PORT` and similar
-    /// variables for everything that runs alongside a service named troupe.
-    fn record_unknown_variables(&mut self, environment: &BTreeMap<String, String>) {
-        for name in environment
-            .keys()
-            .filter(|name| name.starts_with("TROUPE_"))
-        {
-            let known = KEYS
-                .iter()
-                .any(|key| key.variables().any(|variable| variable == *name));
-            if known || keys::OTHER_VARIABLES.contains(&name.as_str()) {
+    /// Any other unknown `TROUPE_` variable only gets a notice, because orchestrators set
+    /// `TROUPE_PORT` and similar variables for everything that runs alongside a service named
+    /// troupe.
+    fn check_unknown_variables(
+        &mut self,
+        environment: &BTreeMap<String, String>,
+    ) -> Result<(), ConfigError> {
+        for (name, text) in environment {
+            let is_own = name.starts_with("TROUPE_");
+            let is_set = (is_own || name.starts_with("GARAGE_")) && !cleaned(text).is_empty();
+            if !is_set || keys::variables().any(|known| known == *name) {
                 continue;
             }
 
-            let meant = KEYS
-                .iter()
-                .flat_map(ConfigKey::variables)
-                .map(|variable| (strsim::damerau_levenshtein(&variable, name), variable))
-                .min()
-                .filter(|(distance, _)| {
-                    *distance <= 3 && distance * 2 <= name.len() - "TROUPE_".len()
-                });
-            let hint = meant.map_or(String::new(), |(_, variable)| {
-                format!(" (did you mean {variable}?)")
-            });
-            self.notices.push(format!(
-                "environment variable {name} means nothing to Troupe{hint}"
-            ));
+            // Only Troupe's settings have two underscores in a row, after their section.
+            let nearest = keys::nearest_variable(name);
+            if nearest.is_some() || (is_own && name.contains("__")) {
+                let name = name.clone();
+                return Err(ConfigError::UnknownVariable { name, nearest });
+            }
+            if is_own {
+                self.notices.push(format!(
+                    "environment variable {name} means nothing to Troupe"
+                ));
+            }
         }
+        Ok(())
     }
 }

@@ -3,6 +3,7 @@
 
 use super::config::{ConsistencySetting, DurabilitySetting, ListenAddr};
 use super::error::{ConfigError, Origin};
+use super::placeholder::is_placeholder;
 use super::secret::{Secret, SecretFileError, cleaned};
 use bytesize::ByteSize;
 use jiff::{Span, SpanRelativeTo};
@@ -22,6 +23,16 @@ const LIMIT_BYTES_MAX: u64 = 1 << 30;
 /// thread needs a stack and file descriptors, so a larger number would only exhaust system
 /// resources.
 const THREADS_MAX: usize = SHARD_COUNT;
+
+/// The maximum number of HTTP worker threads, which is the most that actix-server supports.
+pub const HTTP_WORKERS_MAX: usize = 512;
+
+/// The largest count that a key can be set to, so that products of counts and sizes fit in 64 bits.
+const COUNT_MAX: usize = 1_000_000_000;
+
+/// The longest duration that a key can be set to, about a century. It is long enough to mean
+/// "never", and can be added to any time without an overflow.
+const DURATION_MAX: Duration = Duration::from_hours(100 * 365 * 24);
 
 /// The maximum value of `backup.interval`. The alarm for a lagging backup relies on this bound.
 const BACKUP_INTERVAL_MAX: Duration = Duration::from_secs(60);
@@ -70,6 +81,10 @@ impl Setting<'_> {
                     }
                 }
             })?;
+        if is_placeholder(secret.reveal()) {
+            let origin = self.origin.clone();
+            return Err(ConfigError::Placeholder { key, origin });
+        }
         let secret = Some(secret).filter(|secret| !secret.reveal().is_empty());
         self.or_refuse(secret, "the path of a file that is not empty")
     }
@@ -84,7 +99,17 @@ impl Setting<'_> {
     }
 
     pub(super) fn count(&self) -> Parsed<NonZeroUsize> {
-        self.or_refuse(self.as_count(usize::MAX), "a whole number above 0")
+        self.or_refuse(
+            self.as_count(COUNT_MAX),
+            "a whole number from 1 to a billion",
+        )
+    }
+
+    pub(super) fn http_workers(&self) -> Parsed<NonZeroUsize> {
+        self.or_refuse(
+            self.as_count(HTTP_WORKERS_MAX),
+            "a whole number from 1 to 512",
+        )
     }
 
     pub(super) fn threads(&self) -> Parsed<NonZeroUsize> {
@@ -100,15 +125,15 @@ impl Setting<'_> {
 
     pub(super) fn seconds(&self) -> Parsed<Duration> {
         self.or_refuse(
-            self.as_number().map(Duration::from_secs),
-            "a number of seconds",
+            self.as_duration(Duration::from_secs),
+            "a number of seconds, at most 100 years",
         )
     }
 
     pub(super) fn milliseconds(&self) -> Parsed<Duration> {
         self.or_refuse(
-            self.as_number().map(Duration::from_millis),
-            "a number of milliseconds",
+            self.as_duration(Duration::from_millis),
+            "a number of milliseconds, at most 100 years",
         )
     }
 
@@ -288,6 +313,12 @@ impl Setting<'_> {
             Some(number) => u64::try_from(number).ok(),
             None => self.as_text()?.trim().parse().ok(),
         }
+    }
+
+    fn as_duration(&self, unit: fn(u64) -> Duration) -> Option<Duration> {
+        self.as_number()
+            .map(unit)
+            .filter(|time| *time <= DURATION_MAX)
     }
 
     fn as_count(&self, max: usize) -> Option<NonZeroUsize> {

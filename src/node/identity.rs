@@ -47,6 +47,20 @@ pub enum IdentityError {
     #[error("there is no node in {}: mount its disk. To create a new, empty node there, run `troupe \
          node init`", .0.display())]
     Missing(PathBuf),
+    /// There is no node, but the configured marker shows that there has been one.
+    #[error(
+        "there is no node in {}, although {} records that it was created: mount its disk. If the data is lost, \
+         delete that file or run `troupe node init` to create a new, empty node",
+        path.display(),
+        marker.display()
+    )]
+    Vanished { path: PathBuf, marker: PathBuf },
+    #[error(
+        "there is no node in {}: `metadata_dir` is relative, so it depends on the directory from which the node is \
+         started. Write an absolute path",
+        std::path::absolute(.0).as_ref().unwrap_or(.0).display()
+    )]
+    Relative(PathBuf),
     /// A store exists without a key. A new key would give the node an id that owns no shards.
     #[error("{} contains a store, but no `{KEY_FILE}`. {LOST_KEY_ADVICE}", .0.display())]
     KeyLost(PathBuf),
@@ -80,8 +94,35 @@ pub struct Identity {
 ///
 /// # Errors
 /// If there is no key: [`IdentityError::KeyLost`] if the directory contains a store, and otherwise
-/// [`IdentityError::Missing`] if `create_if_missing` is off.
+/// [`IdentityError::Missing`] or [`IdentityError::Relative`] if `create_if_missing` is off, or
+/// [`IdentityError::Vanished`] if `created_marker` exists.
 pub fn establish(config: &Config) -> Result<Identity, IdentityError> {
+    let identity = read_or_initialise(config)?;
+    // A node whose data is intact must start, even if its marker cannot be written.
+    if let Some(marker) = &config.created_marker
+        && let Err(error) = mark_as_created(marker)
+    {
+        log::warn!(
+            "cannot write `created_marker` {}, so this node would start empty without its disk: {error}",
+            marker.display()
+        );
+    }
+    Ok(identity)
+}
+
+/// Creates the empty file `marker` durably, unless it exists.
+fn mark_as_created(marker: &Path) -> io::Result<()> {
+    if !marker.exists() {
+        File::create_new(marker)?.sync_all()?;
+        std::path::absolute(marker)?
+            .parent()
+            .map(sync_dir)
+            .transpose()?;
+    }
+    Ok(())
+}
+
+fn read_or_initialise(config: &Config) -> Result<Identity, IdentityError> {
     let path = config.metadata_dir.clone();
     // A starting node creates its key before its store, so look for them in the opposite order.
     let has_store = files_folder(&path).exists();
@@ -92,7 +133,14 @@ pub fn establish(config: &Config) -> Result<Identity, IdentityError> {
         return Err(IdentityError::KeyLost(path));
     }
     if !config.create_if_missing {
-        return Err(IdentityError::Missing(path));
+        return Err(if path.is_relative() {
+            IdentityError::Relative(path)
+        } else {
+            IdentityError::Missing(path)
+        });
+    }
+    if let Some(marker) = config.created_marker.clone().filter(|file| file.exists()) {
+        return Err(IdentityError::Vanished { path, marker });
     }
     match create_dir(&path) {
         Ok(()) => read_or_create(&path),

@@ -56,10 +56,12 @@ pub(super) fn write(node: &NodeParts, out: &mut Exposition) {
         ),
     ];
     let control = node.engine.control.snapshot();
+    let shows_names = out.shows_names;
     for (name, help, of) in families {
         let samples = largest.iter().map(|(bucket, total)| {
             let alias = control
                 .bucket(*bucket)
+                .filter(|_| shows_names)
                 .map_or_else(|| bucket.to_string(), Bucket::name);
             (
                 [("bucket", alias), ("bucket_id", bucket.to_string())],

@@ -10,6 +10,7 @@ use troupe_admin::{BucketRead, BucketUsage, StoredData};
 use troupe_backup::{BackupError, BackupRequest, BackupService, ClusterAccess};
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
 use troupe_base::limits::SHARD_COUNT;
+use troupe_base::process::cluster_now;
 use troupe_control::{AccessKey, Control, Revocation};
 use troupe_data_plane::Replicas;
 use troupe_data_plane::quota::QuotaScope;
@@ -155,7 +156,7 @@ impl StoredData for ClusterData {
     }
 
     fn revoke(&self, revocation: Revocation) -> LocalBoxFuture<'_, Result<(), WriteError>> {
-        Box::pin(self.replicas.revoke(revocation, None))
+        Box::pin(self.replicas.revoke(revocation, cluster_now(), None))
     }
 
     fn serve_backup<'a>(

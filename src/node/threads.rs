@@ -1,7 +1,7 @@
 //! Chooses how many threads a node runs.
 
 use std::num::NonZeroUsize;
-use troupe_config::Config;
+use troupe_config::{Config, HTTP_WORKERS_MAX};
 
 /// The number of CPU cores per shard thread by default. Shards use less than half of a node's CPU
 /// time under every measured load.
@@ -36,7 +36,7 @@ impl ThreadCounts {
 
     fn for_cores(cores: usize) -> ThreadCounts {
         ThreadCounts {
-            http: cores,
+            http: cores.min(HTTP_WORKERS_MAX),
             shards: (cores / CORES_PER_SHARD_THREAD).clamp(1, SHARD_THREADS_DEFAULT_MAX),
         }
     }

@@ -45,6 +45,28 @@ fn child_of(node: &Node, token: &str) -> String {
 }
 
 #[test]
+fn metrics_show_bucket_names_and_key_ids_only_to_a_scraper_with_a_token() {
+    let node = Node::dev();
+    let bucket = node.admin().create_bucket("payroll");
+    let client = node.client().in_bucket("payroll");
+    client.get("pk", "sk").expect(403);
+    node.admin().allow(&bucket, &node.credentials, &["write"]);
+    client.put("pk", "sk", None, "x").expect(204);
+
+    let anonymous = Request::new("GET", "/metrics", "").with("host", "node");
+    let wrong = with_token("GET", "/metrics", "wrong");
+    let scraper = with_token("GET", "/metrics", &new_token(&node, "Metrics"));
+    for (request, shows_names) in [(anonymous, false), (wrong, false), (scraper, true)] {
+        let metrics = send(&node, &request).expect(200);
+        let text = metrics.text();
+        assert!(text.contains(r#"troupe_denied_requests_total{reason="no_read_permission""#));
+        for name in ["payroll", &node.credentials.key_id[..10]] {
+            assert_eq!(text.contains(name), shows_names, "{name}");
+        }
+    }
+}
+
+#[test]
 fn documents_inside_the_strings_of_a_body_do_not_overflow_the_stack() {
     let node = Node::dev();
     let token = new_token(&node, "*");

@@ -286,6 +286,9 @@ fn an_unset_variable_or_a_misspelt_field_opens_nothing() {
     );
     for line in [
         "bucket allow photos --write --key app --prefix $UNSET",
+        "bucket allow photos --write --key app --prefix cart/1",
+        "bucket allow photos --write --key app --partition cart/",
+        "key delegate app --expires-in 1h --prefix u/ann",
         "bucket allow photos --write --key $UNSET",
         "bucket allow $UNSET --write --key app",
         "bucket delete --yes $UNSET",

@@ -37,6 +37,56 @@ fn a_file_that_is_not_there_is_named() {
 }
 
 #[test]
+fn an_endless_file_is_refused() {
+    let said = Cli::new("/dev/zero".into()).fail(&["server"]).err;
+    assert!(said.contains("larger than 1 MiB"), "{said}");
+}
+
+#[test]
+fn a_number_that_the_node_cannot_use_is_refused() {
+    let most = i64::MAX;
+    for (key, value) in [
+        ("http_workers", 513),
+        ("concurrent_values_max", most),
+        ("tombstone_delay_seconds", most),
+        ("clock_skew_seconds_max", most),
+        ("slow_request_ms", most),
+        ("stop_delay_seconds", most),
+    ] {
+        let text = format!(
+            "metadata_dir = \"/tmp/never\"\nreplication_factor = 1\n[troupe]\n{key} = {value}"
+        );
+        check_refused(&text, &[key, "troupe.toml:4"]);
+    }
+}
+
+#[test]
+fn a_relative_directory_never_becomes_a_second_node() {
+    let [home, elsewhere] = [Home::new(), Home::new()];
+    let file = home.write(
+        "troupe.toml",
+        "metadata_dir = \"data\"\nreplication_factor = 1\n",
+    );
+    let id_from = |place: &Home| {
+        let mut command = troupe();
+        command.current_dir(place.path()).arg("-c").arg(&file);
+        command.args(["node", "id", "-q"]);
+        run(command)
+    };
+    assert!(id_from(&home).is_success());
+    let refused = id_from(&elsewhere);
+    assert!(
+        refused.err.contains("`metadata_dir` is relative"),
+        "{refused:?}"
+    );
+    assert!(!elsewhere.path().join("data").exists());
+
+    // A node that already exists in the other place is still found.
+    std::fs::rename(home.path().join("data"), elsewhere.path().join("data")).unwrap();
+    assert!(id_from(&elsewhere).is_success());
+}
+
+#[test]
 fn an_address_that_is_taken_is_named() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = taken.local_addr().unwrap();

@@ -156,7 +156,7 @@ fn a_failed_admin_call_that_is_not_audited_is_logged() {
     let node = Node::dev();
     let shown = node
         .cli
-        .fail(&["key", "revoke", "nokey", "--prefix", "a"])
+        .fail(&["key", "revoke", "nokey", "--prefix", "a/"])
         .err;
     logged(
         &node,

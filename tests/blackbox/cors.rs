@@ -3,7 +3,7 @@
 use crate::index::in_own_bucket;
 use serde_json::json;
 use std::time::{Duration, SystemTime};
-use troupe_harness::{Response, Signing, check_error, shared_node, unique};
+use troupe_harness::{Home, Node, Response, Signing, check_error, shared_node, unique};
 
 fn preflight(
     client: &troupe_harness::Client,
@@ -253,4 +253,40 @@ fn the_documented_rule_allows_every_call_and_exposes_the_token() {
         refusal.header("access-control-allow-origin"),
         Some("https://app.example")
     );
+}
+
+#[test]
+fn a_mistake_in_a_file_of_rules_is_named() {
+    let node = Node::dev();
+    let home = Home::new();
+    for (rule, expected) in [
+        (
+            r#""AllowedOrigins":["https://app.example/"],"AllowedMethods":["GET"]"#,
+            "can never match",
+        ),
+        (
+            r#""AllowedOrigins":"*","AllowedMethods":["GET"]"#,
+            "[0].AllowedOrigins: invalid type",
+        ),
+        (
+            r#""AllowedOrigins":["*"],"AllowedMethodes":["GET"]"#,
+            "unknown field `AllowedMethodes`",
+        ),
+        (r#""AllowedOrigins":["*"]"#, "missing field `AllowedMethod`"),
+    ] {
+        for text in [
+            format!("[{{{rule}}}]"),
+            format!(r#"{{"CORSRules":[{{{rule}}}]}}"#),
+        ] {
+            let file = home.write("cors.json", &text);
+            let said = node.cli.fail(&[
+                "bucket",
+                "cors",
+                &node.bucket,
+                "--set",
+                file.to_str().unwrap(),
+            ]);
+            assert!(said.err.contains(expected), "{said:?}");
+        }
+    }
 }

@@ -3,7 +3,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
-use troupe_harness::{Cli, Config, Home, Node};
+use troupe_harness::{Cli, Config, Home, Node, PROVISIONED};
 
 /// Starts a node that must fail, and returns the last line of its log.
 fn refusal(home: &Home) -> String {
@@ -135,4 +135,29 @@ fn a_node_that_is_created_by_hand_does_not_start_without_its_disk() {
     // This fails unless the mount point is still empty.
     fs::rename(&disk, &mount_point).unwrap();
     assert_eq!(cli.run(&["node", "init", "-q"]), id);
+}
+
+#[test]
+fn a_node_with_a_marker_is_created_once_and_then_does_not_start_without_its_disk() {
+    let home = Home::new();
+    let marker = home.path().join("created");
+    let setting = format!("[troupe]\ncreated_marker = \"{}\"", marker.display());
+    let config = Config::new(1).ending_with(&setting);
+    let cli = home.configure(&config);
+    let home = Node::server(home, &config, PROVISIONED).stop();
+    let id = cli.run(&["node", "id", "-q"]);
+
+    let mount_point = home.path().join("meta");
+    let disk = home.path().join("disk");
+    fs::rename(&mount_point, &disk).unwrap();
+    fs::create_dir(&mount_point).unwrap();
+    let said = cli.fail(&["server", "--single-node"]).err;
+    assert!(said.contains("mount its disk"), "{said}");
+    fs::rename(&disk, &mount_point).unwrap();
+    assert_eq!(cli.run(&["node", "id", "-q"]), id);
+
+    // The operator has found that the data is really lost.
+    fs::remove_dir_all(&mount_point).unwrap();
+    assert_ne!(cli.run(&["node", "init", "-q"]), id);
+    Node::server(home, &config, PROVISIONED).stop();
 }

@@ -1,6 +1,7 @@
 //! Tests permissions that are limited to a prefix of a bucket's partition keys. All other
 //! partitions must return 403, and appear in no listing.
 
+use crate::temporary_credentials::delegate;
 use serde_json::{Value, json};
 use troupe_harness::admin::{READ, WRITE, wait_for_pollers};
 use troupe_harness::{Client, Connection, Node, Response, check_error, shared_node, unique};
@@ -139,6 +140,51 @@ fn a_key_with_a_prefix_reaches_its_partitions_and_no_other() {
     );
     // Paths are not normalised, so this is a partition of ann.
     check_error(&ann.get("u/ann/../bob/a", "sk"), 404, "NoSuchKey");
+}
+
+#[test]
+fn a_permission_for_one_partition_reaches_none_of_its_neighbours() {
+    let node = shared_node();
+    let tenants = Tenants::new(&node);
+    let user = |policy| delegate(&tenants.master, &policy);
+    for (client, own) in [
+        (tenants.restricted(&[READ, WRITE], "u/ann"), "u/ann"),
+        (user(json!({ "prefix": "u/ann" })), "u/ann"),
+        (user(json!({ "partition": ANN })), ANN),
+    ] {
+        for query in [&[][..], &[("prefix", "u/an")], &[("reverse", "true")]] {
+            assert_eq!(listed(&client, query), (vec![own.to_owned()], Value::Null));
+        }
+        for pk in INSIDE.into_iter().chain(OUTSIDE) {
+            tenants.check_rights(&client, pk, pk == own, pk == own);
+        }
+
+        let mut subscriber = client.watch(&[]);
+        subscriber.until("ready");
+        for pk in ["u/ann/a", "u/ann0", own] {
+            tenants.master.write(pk, &unique("news"), None, "x");
+        }
+        tenants.master.write(own, "last", None, "x");
+        subscriber.until(&format!("item {own}/last"));
+        assert!(subscriber.copy.keys().all(|(pk, _)| pk == own));
+    }
+}
+
+#[test]
+fn the_quota_of_one_partition_counts_none_of_its_neighbours() {
+    let node = Node::dev();
+    let master = node.client();
+    master.put("cart/10", "sk", None, [0; 20_000]).expect(204);
+    let user = delegate(
+        &master,
+        &json!({ "prefix": "cart/1", "storedBytes": 10_000 }),
+    );
+    user.put("cart/1", "a", None, [0; 6000]).expect(204);
+    check_error(
+        &user.put("cart/1", "b", None, [0; 6000]),
+        403,
+        "QuotaExceeded",
+    );
 }
 
 #[test]

@@ -480,6 +480,46 @@ fn a_debtor_gets_small_answers_and_its_large_answer_waits_for_the_rate() {
     );
 }
 
+#[test]
+fn a_value_that_is_fetched_but_not_sent_counts_towards_the_rate_of_bytes() {
+    let node = Node::dev();
+    let master = node.client();
+    let user = |subject: &str| {
+        let policy = json!({ "prefix": ANN, "subject": subject, "bytesPerSecond": 400 });
+        delegate(&master, &policy)
+    };
+
+    // The node reads small and large items in different ways.
+    for (sk, bytes) in [("small", 15_000), ("large", 900_000)] {
+        master.put(OWN, sk, None, vec![1; bytes]).expect(204);
+        let stored = master.get(OWN, sk).expect(200);
+        let read = |method| master.request(method, Some(OWN), &[("sort_key", sk)]);
+        let unchanged = read("GET").with("if-none-match", stored.header("etag").unwrap());
+
+        // The first read makes a debt, and the second uses up the reserve for small requests.
+        for (request, status) in [(read("HEAD"), 200), (unchanged, 304)] {
+            let user = user(&format!("{sk} {status}"));
+            for status in [status, status, 429] {
+                user.call(request.clone()).expect(status);
+            }
+        }
+
+        let user = user(sk);
+        user.get(OWN, sk).expect(200);
+        let mut abandoned = TcpStream::connect(node.addr).unwrap();
+        abandoned
+            .write_all(&user.sign(read("GET")).to_bytes())
+            .unwrap();
+        BufReader::new(abandoned).lines().next().unwrap().unwrap();
+        wait_until("the abandoned response is charged", || {
+            match probe(&user, OWN).header("retry-after") {
+                Some(seconds) if seconds.parse::<u64>().unwrap() > 5 => Ok(()),
+                seconds => Err(format!("Retry-After is {seconds:?}")),
+            }
+        });
+    }
+}
+
 /// Stores an item and a job of 30 kB each in the partition `own`, and returns small requests that
 /// rewrite one of them.
 fn rewriting_requests(master: &Client, own: &str) -> Vec<(&'static str, Request)> {

@@ -254,6 +254,6 @@ fn the_command_says_whom_a_revocation_leaves_out() {
             .run(&["key", "revoke", &node.credentials.key_id, scope])
     };
     assert!(revoke("--all-partitions").contains("Users with a prefix keep their access"));
-    assert!(revoke("--prefix=u.ann").contains("separator"));
-    assert!(!revoke("--prefix=u.ann.").contains("separator"));
+    assert!(revoke("--partition=u.ann").contains(r#"for the partition "u.ann" are"#));
+    assert!(revoke("--prefix=u.ann.").contains("everything below"));
 }

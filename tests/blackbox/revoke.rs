@@ -5,7 +5,9 @@ use crate::temporary_credentials::delegate;
 use serde_json::{Value, json};
 use std::time::Duration;
 use troupe_harness::admin::{READ, wait_for_pollers};
-use troupe_harness::{Client, Node, Signing, check_error, now_ms, wait_for_status, wait_for_text};
+use troupe_harness::{
+    Client, Node, Signing, check_error, now_ms, wait_for_status, wait_for_text, wait_until,
+};
 
 const OWN: &str = "u/ann/a";
 
@@ -25,10 +27,56 @@ fn a_revocation_ends_the_calls_urls_polls_and_watches_of_one_prefix_or_subject()
     check_revocation(&node, &of_prefix, &of_prefix);
     check_revocation(&node, &of_prefix, &of_member);
     check_revocation(&node, &json!({ "subject": "ann" }), &of_member);
+    check_revocation(&node, &of_prefix, &json!({ "partition": OWN }));
     for named in [r#""prefix":"u/ann/""#, r#""subject":"ann""#] {
         wait_for_text(named, || node.log());
     }
     wait_for_text("action=RevokeCredentials result=ok", || node.log());
+}
+
+#[test]
+fn a_revocation_covers_the_prefixes_below_it_and_no_neighbour() {
+    let node = Node::dev();
+    let master = node.client();
+    let issued = now_ms();
+    let status = |prefix: &str| {
+        let user = delegate(&master, &json!({ "prefix": prefix, "issued": issued }));
+        user.put(prefix, "sk", None, "x").status
+    };
+    for prefix in ["u/bob/", "cart/1"] {
+        master.revoke(&json!({ "prefix": prefix })).expect(204);
+    }
+
+    for prefix in ["u/bob/", "u/bob/notes/", "u/bob/a-b:c/d", "cart/1"] {
+        assert_eq!(status(prefix), 403, "{prefix}");
+    }
+    for prefix in ["u/", "u/bob", "u/bobby/", "cart/10", "cart/1/"] {
+        assert_eq!(status(prefix), 204, "{prefix}");
+    }
+}
+
+#[test]
+fn an_operator_revokes_credentials_from_a_backend_whose_clock_is_ahead() {
+    const LEAD_MS: u64 = 600_000;
+    let issue = |node: &Node, issued: u64| {
+        delegate(&node.client(), &json!({ "prefix": ANN, "issued": issued }))
+    };
+    let node = Node::dev();
+    wait_until("the format version is 13", || {
+        let status = node.admin().get("/troupe/v1/GetUpgradeStatus", &[]).json();
+        (status["formatVersion"] == 13)
+            .then_some(())
+            .ok_or(status.to_string())
+    });
+    let issued = now_ms() + LEAD_MS;
+    issue(&node, issued).put(OWN, "sk", None, "x").expect(204);
+
+    let node = Node::dev_in(node.kill(), &[]);
+    let key = &node.credentials.key_id;
+    node.cli.run(&["key", "revoke", key, "--prefix", ANN]);
+    check_error(&issue(&node, issued).get(OWN, "sk"), 403, "RevokedToken");
+    let renewed = issue(&node, now_ms() + LEAD_MS);
+    renewed.get(OWN, "sk").expect(200);
 }
 
 /// Checks that `revocation` ends the credentials with this `policy`, in a new bucket.
@@ -44,7 +92,7 @@ fn check_revocation(node: &Node, revocation: &Value, policy: &Value) {
     let ann = user(master, policy);
     let spared = [
         user(master, &json!({ "prefix": "u/" })),
-        user(master, &json!({ "prefix": OWN, "subject": "bob" })),
+        user(master, &json!({ "prefix": "u/", "subject": "bob" })),
         user(&other_key, policy),
     ];
     let url = ann
@@ -234,7 +282,7 @@ fn a_key_without_room_for_revocations_is_told_what_helps() {
     assert!(refusal.text().contains("troupe key revoke"));
 
     let long = "u".repeat(1000);
-    node.cli.run(&["key", "revoke", key, "--prefix", &long]);
+    node.cli.run(&["key", "revoke", key, "--partition", &long]);
     limit_to("4MiB");
     wait_for_status("there is room again", 204, || revoke(2000));
 }

@@ -14,7 +14,11 @@ use troupe_harness::{
 pub(crate) fn delegate(parent: &Client, changes: &Value) -> Client {
     let mut policy =
         json!({ "expires": now_s() + 3600, "bucket": parent.bucket, "read": true, "write": true });
-    policy["allPartitions"] = changes.get("prefix").is_none().into();
+    policy["allPartitions"] = changes
+        .get("prefix")
+        .or(changes.get("partition"))
+        .is_none()
+        .into();
     policy
         .as_object_mut()
         .unwrap()

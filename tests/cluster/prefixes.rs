@@ -110,7 +110,7 @@ fn prefixes_and_temporary_credentials_hold_at_every_node() {
             "--expires-in",
             "1h",
             "--prefix",
-            "x",
+            "x/",
         ],
     );
     assert!(refused.err.contains("cannot delegate"), "{refused:?}");

@@ -89,7 +89,7 @@ class WithScript(InBrowser):
 
         self.reveal("Grant or restrict")
         self.fill("Bucket name or id", self.name)
-        self.fill("Only partition keys", "u/")
+        self.fill("Only this partition", "u/")
         self.submit("Grant")
         self.sees("write only u/")
         self.assertEqual((write("u/ann"), write("other")), (204, 403))
@@ -194,7 +194,7 @@ class WithScript(InBrowser):
             refusal = node.k2v("SEARCH", "dev", [], bucket=self.name, **user)
             self.visit("/activity", q=json.loads(refusal.body)["requestId"])
             self.reveal("Sign out")
-            self.sees(["for the subject <img", "for exactly the prefix <img", "for all partitions"][at])
+            self.sees(["for the subject <img", "for the prefix <img", "for all partitions"][at])
             self.assertEqual(read(user), 200)
             self.submit("Sign out user")
             self.sees("The user has been signed out")

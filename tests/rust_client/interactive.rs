@@ -187,7 +187,7 @@ fn a_whole_partition_or_bucket_goes_only_with_a_yes() {
     let keys = || binary.ok("ls -o raw").text();
     for line in [
         "rm p1 --all",
-        "rm --partition-prefix p",
+        "rm --partition-prefix p/",
         "rm --all-partitions",
     ] {
         let refused = binary.run(line);
@@ -206,6 +206,8 @@ fn a_whole_partition_or_bucket_goes_only_with_a_yes() {
     assert_eq!(binary.run("rm p1 --partition-prefix p --yes").code, 2);
     let empty = binary.run_args(&["rm", "--partition-prefix", "", "--yes"]);
     assert_eq!(empty.code, 2);
+    let neighbours = binary.run("rm --partition-prefix p --yes");
+    assert!(neighbours.code == 2 && neighbours.err.contains("separator"));
 
     binary.ok("put p1/a s x");
     binary.ok("put p1/b s x");

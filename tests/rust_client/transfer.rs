@@ -49,7 +49,7 @@ fn only_lossless_and_protocol_commands_treat_receipts_as_items() {
     for command in [
         "set cart tea {}",
         "set cart ~copy/1 {}",
-        "set old ~copy/1 {}",
+        "set old/ ~copy/1 {}",
     ] {
         binary.ok(command);
     }
@@ -68,7 +68,7 @@ fn only_lossless_and_protocol_commands_treat_receipts_as_items() {
     binary.ok("rm cart --all --yes");
     check_lines("ls cart --prefix ~copy/ -o raw", 1);
     check_lines("export", 2);
-    binary.ok("rm --partition-prefix old --yes");
+    binary.ok("rm --partition-prefix old/ --yes");
     check_lines("export", 1);
     binary.ok("rm --all-partitions --yes");
     check_lines("export", 0);

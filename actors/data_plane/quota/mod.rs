@@ -275,12 +275,12 @@ impl TrackedScope {
         // are in memory, and are requested together.
         let mut count = ScopeCount::default();
         let mut buckets = Vec::new();
-        for (bucket, prefix) in &self.scope.0 {
-            if prefix.is_empty() {
+        for (bucket, partitions) in &self.scope.0 {
+            if partitions.is_all() {
                 buckets.push(*bucket);
                 continue;
             }
-            let found = totals::of_prefix(&router, *bucket, prefix, u64::MAX).await;
+            let found = totals::of_range(&router, *bucket, &partitions.range(), u64::MAX).await;
             count.stored = count.stored.and(found.stored);
             count.scanned += found.partitions;
             count.is_partial |= found.shards.len() < SHARD_COUNT;

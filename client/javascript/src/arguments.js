@@ -151,6 +151,7 @@ const OPTIONS = {
   pageSize: COUNT,
   partitionKey: NAME,
   pipelining: BOOLEAN,
+  partition: { ...NAME, narrows: true },
   prefix: { ...STRING, narrows: true },
   prune: BOOLEAN,
   receipts: BOOLEAN,
@@ -238,6 +239,18 @@ export function checkScope(method, options, bounds, everything) {
   if (bounds.some((name) => name in options) !== Boolean(options[everything])) return
   const names = bounds.map((name) => `\`${name}\``).join(' or ')
   throw new InvalidRequest(`${method} needs either ${names}, or \`${everything}: true\``)
+}
+
+/**
+ * Checks that a prefix of partition keys ends with a separator, which is an ASCII character other
+ * than a letter or a digit. `forOne` tells the caller how to address exactly one partition instead.
+ */
+export function checkSeparator(prefix, forOne) {
+  if (!/[A-Za-z0-9\P{ASCII}]$/u.test(prefix)) return
+  throw new InvalidRequest(
+    `the prefix "${prefix}" must end with a separator such as "/", because it would also cover ` +
+      `"${prefix}0": for exactly one partition, use ${forOne}`,
+  )
 }
 
 export function checkNotEmpty(method, options, bounds) {

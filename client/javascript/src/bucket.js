@@ -7,6 +7,7 @@ import {
   checked,
   checkKey,
   checkScope,
+  checkSeparator,
   describe,
   isName,
   isPair,
@@ -137,6 +138,12 @@ export class Bucket {
       const rule = 'deletePartitions takes a prefix that is not empty'
       throw new InvalidRequest(`${rule}, not ${describe(prefix)}`)
     }
+    checkSeparator(prefix, 'its `deleteRange({ all: true })`')
+
+    // A listing silently omits what the credentials do not cover. Only credentials for the whole
+    // prefix may read both of these partitions.
+    const probes = [prefix, `${prefix}0`].map((partitionKey) => ({ partitionKey, limit: 0 }))
+    await this.#caller.call(search(probes, signal), ({ text }) => JSON.parse(text))
 
     let deleted = 0
     for (let pass = 0; pass < DELETION_PASSES_MAX; pass++) {
@@ -208,14 +215,20 @@ export class Bucket {
     options = checked('delegate', options, [
       'expiresIn',
       'prefix',
+      'partition',
       'allPartitions',
       'subject',
       'read',
       'write',
       ...LIMITS,
     ])
-    checkScope('delegate', options, ['prefix'], 'allPartitions')
-    const { expiresIn, prefix, allPartitions, subject, read = true, write = false } = options
+    checkScope('delegate', options, ['prefix', 'partition'], 'allPartitions')
+    const { expiresIn, prefix, partition, allPartitions, subject, read = true, write = false } =
+      options
+    if (prefix && partition) {
+      throw new InvalidRequest('delegate takes either `prefix` or `partition`, but not both')
+    }
+    if (prefix) checkSeparator(prefix, '`partition`')
     const { accessKeyId, secretAccessKey, sessionToken: parentToken } = await this.#caller
       .credentials()
     if (parentToken) {
@@ -224,7 +237,12 @@ export class Bucket {
 
     const issued = this.#caller.now().getTime()
     const expires = Math.floor(issued / 1000) + Math.ceil(lifetime(expiresIn, 'delegation'))
-    const scope = { bucket: this.name, prefix, allPartitions: allPartitions || undefined }
+    const scope = {
+      bucket: this.name,
+      prefix,
+      partition,
+      allPartitions: allPartitions || undefined,
+    }
     const limits = Object.fromEntries(LIMITS.map((name) => [name, options[name]]))
     const policy = jsonBytes({ expires, ...scope, subject, read, write, issued, ...limits })
 

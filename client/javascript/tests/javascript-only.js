@@ -50,8 +50,9 @@ export function javascriptOnly(variables) {
       const queues = [{ maxAttempts: 2 }, { maxAttempts: 2, deadLetter: items }]
       await refuses((slip) => new Queue(items, slip), ...queues)
 
-      const limits = [undefined, 0, 1.5].map((storedBytes) => ({ prefix: 'a', storedBytes }))
-      const policies = [...unbounded, ...limits, { prefix: 'a', subject: undefined }]
+      const limits = [undefined, 0, 1.5].map((storedBytes) => ({ prefix: 'a/', storedBytes }))
+      const policies = [...unbounded, ...limits, { prefix: 'a/', subject: undefined }]
+      policies.push({ prefix: 'a/', partition: 'a' }, { partition: undefined })
       await refuses((slip) => kv.delegate({ expiresIn: 600, ...slip }), ...policies)
       await refuses((slip) => kv.revoke(slip), {}, { subject: undefined })
       await refuses((slip) => kv.revoke('a', slip), { subject: 'bob' })

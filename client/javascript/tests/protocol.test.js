@@ -389,10 +389,10 @@ test('a timeout or a deadline without its unit is refused', async () => {
 test('a Unix time is not a duration', () =>
   answeredBy(() => new Response('[{}]'), async (kv) => {
     const [items, year, slip] = [kv.partition('p'), 365 * 86_400, Date.now() / 1000 + 60]
-    await kv.delegate({ expiresIn: year, prefix: 'p' })
+    await kv.delegate({ expiresIn: year, prefix: 'p/' })
     await items.insert('a', '1', { expiresIn: 30 * year })
     for (const expiresIn of [2 * year, slip]) {
-      await refuses(() => kv.delegate({ expiresIn, prefix: 'p' }), /a year.*present time/)
+      await refuses(() => kv.delegate({ expiresIn, prefix: 'p/' }), /a year.*present time/)
     }
     await refuses(
       () => items.transact([{ sortKey: 'a', enqueue: '1', delay: 11 * year }]),

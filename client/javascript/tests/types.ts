@@ -27,7 +27,7 @@ export async function itemsAreReadAndWritten(items: Partition, signal: AbortSign
 
 export async function aBucketDelegatesAndWatches(credentials: Credentials) {
   const kv = new Bucket({ bucket: 'b', endpoints: ['http://a'], credentials, deadlineSeconds: 1 })
-  const issue = () => kv.delegate({ expiresIn: 600, prefix: 'a', write: true, storedBytes: 1 })
+  const issue = () => kv.delegate({ expiresIn: 600, partition: 'a', write: true, storedBytes: 1 })
   const user = new Bucket({ url: 'k2v://a/b', credentials: issue, traceparent: () => undefined })
   await user.write([{ partitionKey: 'p', sortKey: 'a', value: DELETE, condition: 'exists' }])
   await user.read([['p', 'a']])

@@ -401,10 +401,11 @@ class Protocol(unittest.TestCase):
     def test_a_unix_time_is_not_a_duration(self) -> None:
         address = self.serve(lambda _: [OK, b'\r\n[{"ct": "", "etag": ""}]'])
         kv, year = self.enterContext(k2v.Bucket("b", f"http://{address}", KEY)), 365 * 86_400
-        kv.delegate(expires_in=year, prefix="p")
+        kv.delegate(expires_in=year, prefix="p/")
         kv["p"].insert("a", "1", expires_in=30 * year)
         for slip in (2 * year, time.time() + 60):
-            self.assertRaisesRegex(k2v.InvalidRequest, "a year.*present time", kv.delegate, expires_in=slip, prefix="p")
+            with self.assertRaisesRegex(k2v.InvalidRequest, "a year.*present time"):
+                kv.delegate(expires_in=slip, prefix="p/")
         for slip in (31 * year, time.time() + 60):
             self.assertRaisesRegex(k2v.InvalidRequest, "30 years.*present time", kv["p"].set, "a", "1", expires_in=slip)
             self.assertRaisesRegex(

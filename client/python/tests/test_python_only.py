@@ -117,10 +117,10 @@ class Types(ClusterTest):
             self.assertRaises(k2v.InvalidRequest, kv.delegate, expires_in=60, **options)
             self.assertRaises(k2v.InvalidRequest, kv.watch, **options)
         slips: list[Callable[[], object]] = [
-            lambda: kv.delegate(expires_in=60, prefix="a", write="no"),
+            lambda: kv.delegate(expires_in=60, prefix="a/", write="no"),
             lambda: kv.write([Write(self.key, "a", cast(Any, None), token=version.token)]),
             lambda: kv.write([Write(self.key, "a", "2", condition=cast(Any, None))]),
-            lambda: kv.delegate(expires_in=60, prefix="a", subject=None),
+            lambda: kv.delegate(expires_in=60, prefix="a/", subject=None),
             lambda: kv.revoke(),
             lambda: kv.revoke(subject=None),
             lambda: kv.revoke("a", subject="bob"),
@@ -154,7 +154,7 @@ class Types(ClusterTest):
         for slip in slips:
             self.assertRaises(k2v.InvalidRequest, slip)
         for limit in (None, 0, 1.5):
-            self.assertRaises(k2v.InvalidRequest, kv.delegate, expires_in=60, prefix="a", stored_bytes=limit)
+            self.assertRaises(k2v.InvalidRequest, kv.delegate, expires_in=60, prefix="a/", stored_bytes=limit)
         self.assertRaises(TypeError, items.set, "a", "2", ttl=60)
         self.assertRaises(TypeError, items.take, "b")
         self.assertEqual(list(self.items.items()), before)

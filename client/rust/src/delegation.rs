@@ -54,9 +54,12 @@ pub struct Delegation {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Scope {
-    /// The partitions whose keys begin with this prefix, which must not be empty. End the prefix
-    /// with a separator, because `u/ann` also gives access to `u/anna`.
+    /// The partitions whose keys begin with this prefix, which must end with a *separator*: an
+    /// ASCII character other than a letter or a digit, such as `/`. Otherwise `u/ann` would also
+    /// give access to `u/anna`.
     Prefix(String),
+    /// The partition with exactly this key.
+    Partition(String),
     /// The whole bucket.
     AllPartitions,
 }
@@ -153,6 +156,8 @@ struct Policy<'a> {
     bucket: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     prefix: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    partition: Option<&'a str>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     all_partitions: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -178,8 +183,8 @@ impl Bucket {
     /// [`K2vClient::now`](crate::K2vClient::now).
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if the prefix is empty, if the subject is invalid, or if the
-    /// client's own credentials are temporary.
+    /// [`Error::InvalidArgument`] if the prefix does not end with a separator, if the partition key
+    /// is empty, if the subject is invalid, or if the client's own credentials are temporary.
     ///
     /// ```
     /// use std::time::Duration;
@@ -196,12 +201,16 @@ impl Bucket {
     /// # }
     /// ```
     pub fn delegate(&self, delegation: &Delegation) -> Result<TemporaryCredentials, Error> {
-        let prefix = match &delegation.scope {
+        let (prefix, partition) = match &delegation.scope {
             Scope::Prefix(prefix) if prefix.is_empty() => {
                 return Err(InvalidArgument::EmptyPrefix.into());
             }
-            Scope::Prefix(prefix) => Some(prefix.as_str()),
-            Scope::AllPartitions => None,
+            Scope::Prefix(prefix) => (Some(checked_prefix(prefix)?), None),
+            Scope::Partition(key) if key.is_empty() => {
+                return Err(InvalidArgument::EmptyPartitionKey.into());
+            }
+            Scope::Partition(key) => (None, Some(key.as_str())),
+            Scope::AllPartitions => (None, None),
         };
         let subject = delegation.subject.as_deref().map(checked).transpose()?;
 
@@ -210,7 +219,8 @@ impl Bucket {
             expires: unix_seconds(now).saturating_add(whole_seconds(delegation.expires_in)),
             bucket: &self.name,
             prefix,
-            all_partitions: prefix.is_none(),
+            partition,
+            all_partitions: delegation.scope == Scope::AllPartitions,
             subject,
             read: delegation.read,
             write: delegation.write,
@@ -233,7 +243,8 @@ impl Bucket {
     }
 
     /// Revokes all temporary credentials issued so far from the client's access key for this bucket
-    /// and exactly this prefix, with or without a subject. Credentials issued later are not
+    /// and this prefix or partition key, with or without a subject. A prefix that ends with a
+    /// separator also covers the prefixes and partitions below it. Credentials issued later are not
     /// affected.
     ///
     /// # Errors
@@ -267,6 +278,16 @@ impl Bucket {
     async fn revoke_by(&self, field: &str, name: &str) -> Result<(), Error> {
         let call = Call::revoke(&self.name, field, name, unix_millis(self.client.now()))?;
         self.client.write(&call, CallResponse::nothing).await
+    }
+}
+
+/// Returns `prefix` if it ends with a [separator](Scope::Prefix), and an error otherwise.
+pub(crate) fn checked_prefix(prefix: &str) -> Result<&str, InvalidArgument> {
+    if prefix.ends_with(|last: char| last.is_ascii() && !last.is_ascii_alphanumeric()) {
+        Ok(prefix)
+    } else {
+        let prefix = prefix.to_owned();
+        Err(InvalidArgument::NoSeparator { prefix })
     }
 }
 

@@ -1,11 +1,13 @@
 //! Deletes all partitions under a prefix, for example the data of one user account.
 
-use crate::batch::{BatchDelete, parse_deleted};
+use crate::batch::{BatchDelete, BatchRead, parse_deleted};
 use crate::bucket::Bucket;
 use crate::call::Call;
+use crate::delegation::checked_prefix;
 use crate::error::{Error, InvalidArgument};
 use crate::future::CallFuture;
 use crate::limits::{DELETION_DELAY, DELETION_PARTITIONS_MAX, DELETION_PASSES_MAX};
+use crate::range::KeyRange;
 use crate::retry::Safety;
 use futures_util::TryStreamExt;
 
@@ -13,8 +15,8 @@ impl Bucket {
     /// Deletes all partitions whose keys begin with `prefix`, and returns the number of deleted
     /// items.
     ///
-    /// The call needs permission to read and write the partitions. With credentials that cover only
-    /// a part of the prefix, it lists and deletes only that part.
+    /// The prefix must end with a [separator](crate::Scope::Prefix), such as `/`. The call needs
+    /// permission to read and write all partitions under the prefix.
     ///
     /// First [revoke](Self::revoke) the credentials that can write to the partitions. To catch
     /// writes that are still in flight, the call makes another pass after
@@ -22,7 +24,9 @@ impl Bucket {
     /// stalled for longer than the delay can still be applied afterwards.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if the prefix is empty, in which case nothing is deleted.
+    /// [`Error::InvalidArgument`] if the prefix does not end with a separator, and
+    /// [`Error::AccessDenied`] if the credentials may list only a part of the prefix. In both cases
+    /// nothing is deleted.
     /// [`Error::StillWritten`] if other clients keep writing under the prefix. After this or any
     /// other error, some partitions may already be deleted. Call the method again to delete the
     /// rest.
@@ -38,9 +42,7 @@ impl Bucket {
         let bucket = self.clone();
         let prefix = prefix.as_ref().to_owned();
         CallFuture::new(async move {
-            if prefix.is_empty() {
-                return Err(InvalidArgument::EmptySetting { what: "prefix" }.into());
-            }
+            bucket.check_deletion_prefix(&prefix).await?;
 
             let mut deleted = bucket.delete_listed(&prefix).await?.unwrap_or(0);
             for _ in 1..DELETION_PASSES_MAX {
@@ -51,6 +53,28 @@ impl Bucket {
                 }
             }
             Err(Error::StillWritten { prefix })
+        })
+    }
+
+    /// Checks that [`delete_partitions`](Self::delete_partitions) accepts `prefix`, and that the
+    /// credentials may list everything under it. Deletes nothing.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] and [`Error::AccessDenied`], as for `delete_partitions`.
+    pub fn check_deletion_prefix(&self, prefix: impl AsRef<str>) -> CallFuture<()> {
+        let bucket = self.clone();
+        let prefix = prefix.as_ref().to_owned();
+        CallFuture::new(async move {
+            if prefix.is_empty() {
+                return Err(InvalidArgument::EmptySetting { what: "prefix" }.into());
+            }
+            checked_prefix(&prefix)?;
+
+            // A listing silently omits what the credentials do not cover. Only credentials for the
+            // whole prefix may read both of these partitions.
+            let probes = [prefix.clone(), format!("{prefix}0")]
+                .map(|key| BatchRead::range(key, KeyRange::all().limit(0)));
+            bucket.read_batch(&probes).await.map(drop)
         })
     }
 

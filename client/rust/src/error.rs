@@ -762,6 +762,16 @@ pub enum InvalidArgument {
         "the prefix is empty: for the whole bucket, use `Scope::AllPartitions` or `watch_all_partitions`"
     )]
     EmptyPrefix,
+    /// A prefix for temporary credentials or for a deletion does not end with a separator, so it
+    /// would cover its neighbours.
+    #[error(
+        "the prefix {prefix:?} must end with a separator such as `/`, because it would also cover \
+         \"{prefix}0\": for exactly one partition, use `Scope::Partition` or delete that partition's range"
+    )]
+    NoSeparator {
+        /// The prefix that was given.
+        prefix: String,
+    },
     /// The subject of temporary credentials is empty, too long, or has a control character.
     #[error(
         "a subject has 1 to {} bytes and no control characters",

@@ -142,6 +142,8 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/troupe
+            - name: marker
+              mountPath: /var/tmp
             - name: secrets
               mountPath: /etc/troupe-secrets
               readOnly: true
@@ -149,6 +151,10 @@ spec:
             - {{ toJson . }}
             {{- end }}
       volumes:
+        # The node records here that it has been created. The record outlasts a reboot of the machine, so the node then
+        # fails to start if the disk of its data is not mounted.
+        - name: marker
+          emptyDir: {}
         - name: secrets
           secret:
             secretName: {{ .Values.secretName | default .Release.Name }}

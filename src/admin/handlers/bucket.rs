@@ -14,7 +14,10 @@ use futures_util::{StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::BucketId;
 use troupe_base::process::cluster_time;
-use troupe_control::{Alias, Bucket, Command, ControlSnapshot, KeyId};
+use troupe_control::{
+    Alias, Bucket, Command, ControlError, ControlSnapshot, KeyId, check_cors_origins,
+    check_cors_rules,
+};
 use troupe_quorum::ReadError;
 use troupe_quorum::message::transaction::IdempotencyPool;
 
@@ -237,7 +240,10 @@ async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     }
 
     if let Some(rules) = asked.cors_rules {
-        let rules = rules.into_iter().map(Into::into).collect();
+        let rules: Vec<_> = rules.into_iter().map(Into::into).collect();
+        check_cors_rules(&rules)
+            .and_then(|()| check_cors_origins(&rules))
+            .map_err(ControlError::from)?;
         call.change(admin, Command::SetCorsRules { id, rules })
             .await?;
     }

@@ -101,7 +101,7 @@ async fn ready(admin: &Admin, call: &AdminCall) -> AdminResult {
 
 /// Handles `/metrics`: returns the metrics in Prometheus' text format. The cluster metrics reflect
 /// this node's view, and have the same names as in Garage.
-async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
+async fn metrics(admin: &Admin, call: &AdminCall) -> AdminResult {
     let health = health::of(admin).await;
     // Measure the store only so that the report below has its current size.
     let (alarms, space, _) = tokio::join!(
@@ -111,6 +111,8 @@ async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
     );
 
     let mut out = Exposition::default();
+    // A reader has authenticated exactly if a metrics token is configured.
+    out.shows_names = call.caller.login().is_some() || admin.tokens.metrics.is_some();
     write_cluster_gauges(&health, &mut out);
     write_node_gauges(admin, &health, space, &mut out);
     admin.node.report().write_metrics(&mut out);

@@ -313,9 +313,11 @@ pub struct BucketKeyPermChangeRequest {
     pub access_key_id: String,
     /// The permissions to change.
     pub permissions: ApiBucketKeyPerm,
-    /// Troupe extension for `AllowBucketKey`: restricts the given permissions to partition keys
-    /// with this prefix, of 1 to 1,024 bytes, and replaces their previous prefix. If neither
-    /// `prefix` nor `wholeBucket` is set, an existing restriction stays in place.
+    /// Troupe extension for `AllowBucketKey`: restricts the given permissions to this prefix of 1
+    /// to 1,024 bytes, and replaces their previous prefix. A prefix that ends with a separator,
+    /// such as `/`, covers the partition keys that begin with it. Any other prefix covers only the
+    /// partition with exactly that key. If neither `prefix` nor `wholeBucket` is set, an existing
+    /// restriction stays in place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
     /// Troupe extension for `AllowBucketKey`: removes the prefix restriction from the given

@@ -111,8 +111,8 @@ pub struct RevokeCredentialsRequest {
     pub access_key_id: String,
     /// The bucket id: 64 hex digits.
     pub bucket_id: String,
-    /// Revokes the credentials whose policy has exactly this prefix, whether or not they have a
-    /// subject.
+    /// Revokes the credentials for this prefix or partition key, with or without a subject. A
+    /// prefix that ends with a separator also covers the prefixes and partitions below it.
     pub prefix: Option<String>,
     /// Revokes the credentials whose policy has exactly this subject, regardless of their prefix.
     /// An alternative to `prefix`.

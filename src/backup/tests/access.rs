@@ -256,8 +256,8 @@ async fn into_new_cluster(world: &World, options: &RestoreOptions) -> Asked {
 fn a_restricted_grant_allows_exactly_what_both_grants_allow() {
     let mut grants = Vec::new();
     for bits in 0..8 {
-        for read in ["", "a", "ab", "b"] {
-            for write in ["", "a", "ab", "b"] {
+        for read in ["", "a/", "a/b", "a/bc"] {
+            for write in ["", "a/", "a/b", "a/bc"] {
                 grants.push(GrantEntry {
                     permissions: Permissions {
                         read: bits & 1 > 0,
@@ -279,8 +279,9 @@ fn a_restricted_grant_allows_exactly_what_both_grants_allow() {
             (grant.permissions.write, &grant.write_prefix),
         ] {
             let prefix = prefix.as_ref().map_or("", PartitionKey::as_str);
-            for partition in ["a", "ab", "b", "c"] {
-                bits = 2 * bits + u32::from(is_given && partition.starts_with(prefix));
+            for partition in ["a/", "a/b", "a/bc", "c"] {
+                let is_below = ["", "a/"].contains(&prefix) && partition.starts_with(prefix);
+                bits = 2 * bits + u32::from(is_given && (is_below || partition == prefix));
             }
         }
         bits

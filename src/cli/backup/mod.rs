@@ -341,8 +341,9 @@ pub(crate) struct RestoreArgs {
     /// Restore only this partition
     #[arg(long, value_name = "KEY", requires = "bucket", conflicts_with = "prefix", value_parser = PartitionKey::new)]
     partition: Option<PartitionKey>,
-    /// Restore only the partitions whose keys begin with this prefix
-    #[arg(long, requires = "bucket", value_parser = PartitionKey::new)]
+    /// Restore only the partitions whose keys begin with this prefix, which must end with a
+    /// separator such as `/`
+    #[arg(long, requires = "bucket", value_parser = crate::prefix::prefix)]
     prefix: Option<PartitionKey>,
     /// Restore into a new bucket with this name, on which no key has permissions
     #[arg(long, value_name = "NAME", requires = "bucket")]

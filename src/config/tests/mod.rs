@@ -426,19 +426,68 @@ fn our_variable_wins_over_garages_and_a_bad_one_is_named() {
 }
 
 #[test]
-fn an_unknown_variable_is_noted_but_does_not_stop_the_node() {
+fn a_foreign_variable_is_noted_but_does_not_stop_the_node() {
     let config = minimal(&[
-        ("TROUPE_METADATA_DIRR", "/x"),
+        ("TROUPE_HOME", "/opt/troupe"),
         ("TROUPE_PORT", "tcp://10.0.0.1:3904"),
+        ("TROUPE_PORT_3904_TCP_ADDR", "10.0.0.1"),
+        ("TROUPE_SERVICE_HOST", "10.0.0.1"),
+        ("TROUPE_BACKUP_RECIPIENT", ""),
+        ("GARAGE_RPC_HOST", "node1:3901"),
+        ("GARAGE_ADMIN_KEY", "of another tool"),
     ])
     .unwrap();
+    assert_eq!(config.notices.len(), 4);
     assert_eq!(
-        config.notices,
-        [
-            "environment variable TROUPE_METADATA_DIRR means nothing to Troupe (did you mean TROUPE_METADATA_DIR?)",
-            "environment variable TROUPE_PORT means nothing to Troupe",
-        ]
+        config.notices[1],
+        "environment variable TROUPE_PORT means nothing to Troupe"
     );
+}
+
+#[test]
+fn a_misspelt_variable_stops_the_node() {
+    let refusal = |name: &str| minimal(&[(name, "x")]).unwrap_err().to_string();
+    for meant in keys::variables() {
+        let without_a_letter = format!("{}{}", &meant[..8], &meant[9..]);
+        let with_one_underscore = meant.replace("__", "_");
+        for name in [without_a_letter, with_one_underscore, format!("{meant}S")] {
+            // The shortest names are too easily mistaken for foreign variables.
+            if name != meant && name.len() >= "TROUPE_LOG".len() {
+                let expected =
+                    format!("unknown environment variable {name}, did you mean `{meant}`?");
+                assert_eq!(refusal(&name), expected);
+            }
+        }
+    }
+    assert!(refusal("TROUPE_METRICS_TOKEN").contains("TROUPE_ADMIN__METRICS_TOKEN"));
+    assert_eq!(
+        refusal("TROUPE_BACKUP__REPO"),
+        "unknown environment variable TROUPE_BACKUP__REPO"
+    );
+}
+
+#[test]
+fn a_placeholder_never_becomes_a_setting() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "${TOKEN}\n").unwrap();
+    let in_file =
+        "metadata_dir = \"/m\"\nreplication_factor = 1\n[admin]\nadmin_token = \"${TOKEN}\"";
+    for config in [
+        parse(in_file, &[]),
+        minimal(&[("TROUPE_RPC_SECRET", "'$(openssl rand -hex 32)'")]),
+        minimal(&[("TROUPE_BACKUP__REPOSITORY", "/backups/${SITE}")]),
+        minimal(&[("GARAGE_ADMIN_TOKEN_FILE", file.path().to_str().unwrap())]),
+    ] {
+        assert!(
+            matches!(config, Err(ConfigError::Placeholder { .. })),
+            "{config:?}"
+        );
+    }
+    parse(
+        in_file,
+        &[("GARAGE_ADMIN_TOKEN", "the variable overrides it")],
+    )
+    .unwrap();
 }
 
 #[test]

@@ -8,8 +8,8 @@
 //!
 //! A session token is parsed only after the request's signature has been verified, which also
 //! authenticates the token. A policy can only restrict the permissions of its access key. It must
-//! have either a prefix or `"allPartitions":true`, so that an unset variable in the backend does
-//! not grant access to the whole bucket.
+//! have a prefix, a partition or `"allPartitions":true`, so that an unset variable in the backend
+//! does not grant access to the whole bucket.
 
 use super::sigv4::SESSION_TOKEN_BYTES_MAX;
 use base64::Engine;
@@ -20,7 +20,12 @@ use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_base::limits::ISSUED_AHEAD_MS_MAX;
 use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
-use troupe_control::{AccessKey, ControlSnapshot, Limits, Subject, User};
+use troupe_control::{AccessKey, ControlSnapshot, Limits, PartitionScope, Subject, User};
+
+/// The maximum number of segments in a policy's prefix or partition key, where each separator ends
+/// a segment. A node reads the revocations of each covering prefix, so this bounds the reads for one
+/// request. A policy with more segments gets 400.
+const SEGMENTS_MAX: usize = 32;
 
 /// The restrictions on a set of temporary credentials, encoded in their session token. Unknown
 /// fields are rejected, because they may be meant as restrictions.
@@ -32,11 +37,16 @@ pub struct Policy {
     /// The only bucket that the credentials may access: an alias that is visible to the access key,
     /// or a bucket id.
     pub bucket: String,
-    /// Restricts the credentials to partition keys with this prefix. Must not be empty.
+    /// Restricts the credentials to the partitions that this prefix [covers](PartitionScope). Must
+    /// not be empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
+    /// Restricts the credentials to the partition with exactly this key, even if the key ends with
+    /// a separator.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partition: Option<String>,
     /// Whether the credentials may access all partitions of the bucket. Must be set if, and only
-    /// if, there is no `prefix`.
+    /// if, there is neither a `prefix` nor a `partition`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub all_partitions: bool,
     /// The name of the user to whom the credentials were issued. If set, it identifies the user
@@ -74,10 +84,13 @@ pub enum PolicyError {
     Encoding,
     #[error("the policy in the session token cannot be read: {0}")]
     Json(#[from] serde_json::Error),
-    #[error("the prefix in the session token may have at most {PARTITION_KEY_BYTES_MAX} bytes")]
+    #[error(
+        "the prefix or partition in the session token may have at most {PARTITION_KEY_BYTES_MAX} bytes, and at most \
+         {SEGMENTS_MAX} parts between separators"
+    )]
     PrefixTooLong,
     #[error(
-        "the policy in the session token needs either a \"prefix\" that is not empty or \"allPartitions\": true"
+        "the policy in the session token needs either a \"prefix\" that is not empty, a \"partition\" or \"allPartitions\": true"
     )]
     Scope,
     #[error(
@@ -98,12 +111,22 @@ impl Policy {
             .ok()
             .filter(|json| json.trim_ascii().starts_with(b"{"));
         let policy: Policy = serde_json::from_slice(&json.ok_or(PolicyError::Encoding)?)?;
-        if policy.prefix().len() > PARTITION_KEY_BYTES_MAX {
+        let segments = PartitionScope::prefixes_covering(policy.prefix()).count();
+        if policy.prefix().len() > PARTITION_KEY_BYTES_MAX || segments > SEGMENTS_MAX {
             return Err(PolicyError::PrefixTooLong);
         }
-        match (policy.prefix.as_deref(), policy.all_partitions) {
-            (Some(""), _) | (Some(_), true) | (None, false) => Err(PolicyError::Scope),
-            (Some(_), false) | (None, true) => Ok(policy),
+        match (&policy.prefix, &policy.partition, policy.all_partitions) {
+            (Some(name), None, false) | (None, Some(name), false) if !name.is_empty() => Ok(policy),
+            (None, None, true) => Ok(policy),
+            _ => Err(PolicyError::Scope),
+        }
+    }
+
+    /// Returns the partitions that the policy permits.
+    pub fn scope(&self) -> PartitionScope {
+        match &self.partition {
+            Some(key) => PartitionScope::One(key.clone()),
+            None => PartitionScope::of_prefix(self.prefix()),
         }
     }
 
@@ -128,10 +151,11 @@ impl Policy {
         }
     }
 
-    /// Returns the permitted prefix of partition keys, or an empty string if the policy covers the
-    /// whole bucket.
+    /// Returns the policy's prefix or partition key, which identifies its user and its revocations.
+    /// Returns an empty string if the policy covers the whole bucket.
     pub(crate) fn prefix(&self) -> &str {
-        self.prefix.as_deref().unwrap_or_default()
+        let name = self.prefix.as_ref().or(self.partition.as_ref());
+        name.map_or("", String::as_str)
     }
 
     /// Returns the permitted prefix as a partition key, or `None` if the policy covers the whole
@@ -266,7 +290,14 @@ mod tests {
             r#"{"expires":7,"bucket":"app","prefix":"u/","allPartitions":true}"#,
             r#"{"expires":7,"bucket":"app","prefix":"u/","requestsPerSecond":0}"#,
             r#"{"expires":7,"bucket":"app","prefix":"u/","bytesPerSecond":0.5}"#,
+            r#"{"expires":7,"bucket":"app","partition":""}"#,
+            r#"{"expires":7,"bucket":"app","partition":"a","prefix":"a/"}"#,
+            r#"{"expires":7,"bucket":"app","partition":"a","allPartitions":true}"#,
             &long,
+            &format!(
+                r#"{{"expires":7,"bucket":"app","prefix":"{}"}}"#,
+                "a/".repeat(33)
+            ),
         ] {
             assert!(parse(json).is_err(), "{json}");
         }

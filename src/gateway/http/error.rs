@@ -26,6 +26,7 @@ use troupe_base::limits::{IDEMPOTENCY_PURGE_INTERVAL_S, TAKE_ITEMS_MAX};
 use troupe_base::process::{MachinePaused, cluster_now};
 use troupe_base::request_context::current_correlation_id;
 use troupe_causality::{MarkerError, TokenError};
+use troupe_control::PartitionScope;
 use troupe_quorum::ReadError;
 use troupe_shard::{PollError, WriteError};
 
@@ -48,8 +49,11 @@ pub enum ApiError {
     #[error("these credentials may not {} this bucket, or there is no bucket of this name", access_verb(*.needed))]
     Forbidden { needed: Access },
     /// The request accesses a partition outside the prefix that the credentials permit.
-    #[error("these credentials may {} only the partitions whose keys begin with '{prefix}'", access_verb(*.needed))]
-    OutsidePrefix { needed: Access, prefix: String },
+    #[error("these credentials may {} only {scope}", access_verb(*.needed))]
+    OutsidePrefix {
+        needed: Access,
+        scope: PartitionScope,
+    },
     /// The signature is valid, but the session token does not contain a valid policy.
     #[error(transparent)]
     Policy(#[from] PolicyError),

@@ -30,12 +30,14 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::TimeUnknown;
+use troupe_base::format::FormatVersion;
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
 use troupe_base::lock;
 use troupe_base::process::{cluster_now, cluster_time};
 use troupe_base::tenant::Tenant;
 use troupe_control::{
-    AccessKey, Bucket, Control, ControlSnapshot, KeyId, Limits, Quotas, Revocation, User,
+    AccessKey, Bucket, Control, ControlSnapshot, KeyId, Limits, PartitionScope, Quotas, Revocation,
+    User,
 };
 use troupe_data_plane::quota::{CallerQuotas, QuotaScope};
 use troupe_data_plane::{Replicas, UserRevocations};
@@ -103,9 +105,15 @@ impl Requester {
     }
 
     /// Loads the revocations for the prefix and the subject of the temporary credentials, so that
-    /// all later permission checks consider them. Does nothing without temporary credentials.
-    pub(super) async fn fetch_revocations(&mut self, replicas: &Replicas) {
+    /// all later permission checks consider them. If the credentials are dated in the future, first
+    /// makes sure that later revocations cover them. Does nothing without temporary credentials.
+    pub(super) async fn fetch_revocations(&mut self, replicas: &Replicas, format: FormatVersion) {
         if let Some(policy) = &self.policy {
+            let issued_ms = policy.issued.unwrap_or(0);
+            replicas
+                .record_issue_date(self.key, issued_ms, cluster_now(), format)
+                .await;
+
             let fetch = replicas.revocations(self.key, policy.prefix_key(), policy.subject.clone());
             self.revocations = Some(fetch.await);
         }
@@ -244,15 +252,14 @@ impl Requester {
                 .map_or(Ok(false), |revocations| revocations.any(covers))?)
     }
 
-    /// Checks that the requester has the `needed` permission on `bucket`. Returns the prefix of the
-    /// partition keys on which both the access key and the policy grant it, which is empty for the
-    /// whole bucket.
+    /// Checks that the requester has the `needed` permission on `bucket`. Returns the partitions on
+    /// which both the access key and the policy grant it.
     fn authorise(
         &self,
         key: &AccessKey,
         bucket: Option<&Bucket>,
         needed: Access,
-    ) -> Result<String, ApiError> {
+    ) -> Result<PartitionScope, ApiError> {
         let Some(bucket) = bucket else {
             // A key that may create buckets may also learn which names are free. Temporary
             // credentials do not inherit that right.
@@ -264,8 +271,8 @@ impl Requester {
             });
         };
 
-        let prefix = self
-            .prefix(key, bucket.id, needed)
+        let scope = self
+            .scope(key, bucket.id, needed)
             .ok_or(ApiError::Forbidden { needed })?;
         if needed == Access::Write && bucket.closed.is_some() {
             return Err(ApiError::BucketClosing);
@@ -275,16 +282,15 @@ impl Requester {
             .policy
             .as_ref()
             .is_some_and(|policy| policy.stored_bytes.is_some());
-        if needed == Access::Write && has_quota && !may_count(key, bucket.id, &prefix) {
+        if needed == Access::Write && has_quota && !may_count(key, bucket.id, &scope) {
             return Err(PolicyError::UnreadableQuota.into());
         }
-        Ok(prefix)
+        Ok(scope)
     }
 
-    /// Returns the prefix of the partition keys on which both `key` and the policy allow `access`.
-    /// The prefix is empty for the whole bucket. Returns `None` if `access` is not allowed on any
-    /// partition.
-    fn prefix(&self, key: &AccessKey, bucket: BucketId, access: Access) -> Option<String> {
+    /// Returns the partitions on which both `key` and the policy allow `access`, or `None` if there
+    /// are none.
+    fn scope(&self, key: &AccessKey, bucket: BucketId, access: Access) -> Option<PartitionScope> {
         let (permissions, prefixes) = key.grant(bucket)?;
         let policy = self.policy.as_deref();
         let (is_allowed, prefix) = match access {
@@ -297,10 +303,9 @@ impl Requester {
                 &prefixes.write,
             ),
         };
-        let prefix = prefix.as_ref().map_or("", PartitionKey::as_str);
-        narrower(prefix, policy.map_or("", Policy::prefix))
+        PartitionScope::of_permission(prefix.as_ref())
+            .intersection(policy.map_or(PartitionScope::ALL, Policy::scope))
             .filter(|_| is_allowed)
-            .map(str::to_owned)
     }
 }
 
@@ -346,18 +351,16 @@ struct GrantTerms {
     key_limits: Limits,
     bucket: BucketId,
     access: Access,
-    /// The prefix of the partition keys on which `access` was permitted when the request was
-    /// authorised. Empty for the whole bucket.
-    prefix: String,
-    /// The prefix of the partition keys that the requester could read when the request was
-    /// authorised, or `None` without read permission. Used by writes that also read.
-    read_prefix: Option<String>,
+    /// The partitions on which `access` was permitted when the request was authorised.
+    scope: PartitionScope,
+    /// The partitions that the requester could read when the request was authorised, or `None`
+    /// without read permission. Used by writes that also read.
+    read_scope: Option<PartitionScope>,
     /// Whether the request is a write that also reads.
     also_reads: AtomicBool,
-    /// The longest common prefix of all partition keys and prefixes that the request has accessed,
-    /// or `None` before the first access. A permitted prefix covers all these accesses exactly if
-    /// it covers this value.
-    used: Mutex<Option<Vec<u8>>>,
+    /// The smallest scope that covers everything that the request has accessed, or `None` before
+    /// the first access. A permission covers all these accesses exactly if it covers this scope.
+    used: Mutex<Option<PartitionScope>>,
 }
 
 impl Grant {
@@ -405,19 +408,19 @@ impl Grant {
         key: &AccessKey,
         access: Access,
     ) -> Result<Grant, ApiError> {
-        let prefix = requester.authorise(key, bucket, access)?;
+        let scope = requester.authorise(key, bucket, access)?;
         let bucket = bucket.ok_or(ApiError::Forbidden { needed: access })?.id;
-        let read_prefix = match access {
-            Access::Read => Some(prefix.clone()),
-            Access::Write => requester.prefix(key, bucket, Access::Read),
+        let read_scope = match access {
+            Access::Read => Some(scope.clone()),
+            Access::Write => requester.scope(key, bucket, Access::Read),
         };
         Ok(Grant::of(
             requester.clone(),
             key.limits,
             bucket,
             access,
-            prefix,
-            read_prefix,
+            scope,
+            read_scope,
         ))
     }
 
@@ -439,8 +442,8 @@ impl Grant {
             Limits::default(),
             bucket,
             Access::Write,
-            String::new(),
-            Some(String::new()),
+            PartitionScope::ALL,
+            Some(PartitionScope::ALL),
         )
     }
 
@@ -449,8 +452,8 @@ impl Grant {
         key_limits: Limits,
         bucket: BucketId,
         access: Access,
-        prefix: String,
-        read_prefix: Option<String>,
+        scope: PartitionScope,
+        read_scope: Option<PartitionScope>,
     ) -> Grant {
         let also_reads = AtomicBool::new(false);
         let used = Mutex::new(None);
@@ -460,8 +463,8 @@ impl Grant {
                 key_limits,
                 bucket,
                 access,
-                prefix,
-                read_prefix,
+                scope,
+                read_scope,
                 also_reads,
                 used,
             }),
@@ -578,10 +581,10 @@ impl Grant {
         // an item does not record its writer.
         let has_share = key.is_some() || control.bucket(bucket)?.quotas != Quotas::default();
         let user = policy.filter(|policy| has_share || policy.stored_bytes.is_some());
-        let is_counted = may_count(access_key, bucket, &self.terms.prefix);
+        let is_counted = may_count(access_key, bucket, &self.terms.scope);
         let has_neighbours = is_counted && user.is_some_and(|policy| !policy.prefix().is_empty());
         let user = user.map(|policy| {
-            let scope = is_counted.then(|| QuotaScope::of_prefix(bucket, &self.terms.prefix));
+            let scope = is_counted.then(|| QuotaScope::new(bucket, self.terms.scope.clone()));
             (
                 scope.unwrap_or_default(),
                 policy.stored_bytes.map(u64::from),
@@ -625,15 +628,16 @@ impl Grant {
         Ok(Partition::new(self.terms.bucket, key))
     }
 
-    /// Intersects the requested prefix `asked` with the permitted prefix of partition keys, and
-    /// returns the longer of the two.
+    /// Returns the permitted partitions whose keys begin with the bytes of `asked`.
     ///
     /// # Errors
-    /// 403 if no partition key can have both prefixes.
-    pub(crate) fn partition_prefix(&self, asked: &str) -> Result<String, ApiError> {
-        let prefix = narrower(asked, &self.terms.prefix).unwrap_or(asked);
-        self.admit(prefix)?;
-        Ok(prefix.to_owned())
+    /// 403 if there can be no such partition.
+    pub(crate) fn partitions_under(&self, asked: &str) -> Result<PartitionScope, ApiError> {
+        let asked = PartitionScope::Under(asked.to_owned());
+        let permitted = self.terms.scope.clone().intersection(asked.clone());
+        let scope = permitted.unwrap_or(asked);
+        self.admit_scope(scope.clone())?;
+        Ok(scope)
     }
 
     /// Returns the range of partition keys that `listing` selects, restricted to the permitted
@@ -642,58 +646,54 @@ impl Grant {
     /// # Errors
     /// 403 if the listing's prefix lies outside the permitted prefix.
     pub(crate) fn partition_range(&self, listing: &Listing) -> Result<KeyRange, ApiError> {
-        self.partition_prefix(listing.prefix.as_deref().unwrap_or_default())?;
-        Ok(listing.range_within(&self.terms.prefix)?)
+        self.partitions_under(listing.prefix.as_deref().unwrap_or_default())?;
+        Ok(listing.range_within(self.terms.scope.range())?)
     }
 
     /// Returns whether the requester may also read the partitions accessed so far, that is, whether
     /// [`Grant::require_read`] would succeed.
     pub(super) fn may_read(&self) -> bool {
         self.terms
-            .read_prefix
-            .as_deref()
-            .is_some_and(|prefix| self.check_used(prefix, Access::Read).is_ok())
+            .read_scope
+            .as_ref()
+            .is_some_and(|scope| self.check_used(scope, Access::Read).is_ok())
     }
 
     /// Marks a write request as also reading. Checks the read permission for the partitions
     /// accessed so far, and requires it for all partitions accessed later.
     pub(crate) fn require_read(&self) -> Result<(), ApiError> {
-        let prefix = self
-            .terms
-            .read_prefix
-            .as_deref()
-            .ok_or(ApiError::Forbidden {
-                needed: Access::Read,
-            })?;
+        let scope = self.terms.read_scope.as_ref().ok_or(ApiError::Forbidden {
+            needed: Access::Read,
+        })?;
         self.terms.also_reads.store(true, Ordering::Relaxed);
-        self.check_used(prefix, Access::Read)
+        self.check_used(scope, Access::Read)
     }
 
-    /// Checks that the grant covers `key` and every partition key that begins with `key`. Records
-    /// the access, so that later permission checks include it.
+    /// Checks that the grant covers the partition `key`. Records the access, so that later
+    /// permission checks include it.
     pub(super) fn admit(&self, key: &str) -> Result<(), ApiError> {
+        self.admit_scope(PartitionScope::One(key.to_owned()))
+    }
+
+    fn admit_scope(&self, accessed: PartitionScope) -> Result<(), ApiError> {
         let GrantTerms {
             access,
-            prefix,
-            read_prefix,
+            scope,
+            read_scope,
             also_reads,
             ..
         } = &*self.terms;
-        check_covered(key.as_bytes(), prefix, *access)?;
-        if let Some(prefix) = read_prefix
+        check_covered(&accessed, scope, *access)?;
+        if let Some(scope) = read_scope
             && also_reads.load(Ordering::Relaxed)
         {
-            check_covered(key.as_bytes(), prefix, Access::Read)?;
+            check_covered(&accessed, scope, Access::Read)?;
         }
 
-        let mut used = self.used();
-        let used = used.get_or_insert_with(|| key.as_bytes().to_vec());
-        let common_bytes = used
-            .iter()
-            .zip(key.as_bytes())
-            .take_while(|(left, right)| left == right)
-            .count();
-        used.truncate(common_bytes);
+        match &mut *self.used() {
+            Some(used) => used.widen_to(&accessed),
+            used @ None => *used = Some(accessed),
+        }
         Ok(())
     }
 
@@ -721,17 +721,17 @@ impl Grant {
         })
     }
 
-    fn used(&self) -> MutexGuard<'_, Option<Vec<u8>>> {
+    fn used(&self) -> MutexGuard<'_, Option<PartitionScope>> {
         lock(&self.terms.used)
     }
 
-    fn check_used(&self, prefix: &str, needed: Access) -> Result<(), ApiError> {
-        if prefix.is_empty() {
+    fn check_used(&self, scope: &PartitionScope, needed: Access) -> Result<(), ApiError> {
+        if scope.is_all() {
             return Ok(());
         }
         self.used()
-            .as_deref()
-            .map_or(Ok(()), |used| check_covered(used, prefix, needed))
+            .as_ref()
+            .map_or(Ok(()), |used| check_covered(used, scope, needed))
     }
 
     /// Logs an error that ends a streamed response after its status was sent. Uses the info level,
@@ -802,39 +802,26 @@ pub(crate) fn live_key(control: &ControlSnapshot, id: KeyId, now: WallMs) -> Opt
     control.key_by_id(id).filter(|key| !key.is_expired(now.0))
 }
 
-/// Returns whether `key` may read all partitions under `prefix`, which is required for a quota on
-/// that prefix. The key's owner chooses its users' prefixes, so quota errors would otherwise let it
+/// Returns whether `key` may read all partitions of `scope`, which is required for a quota on that
+/// scope. The key's owner chooses its users' prefixes, so quota errors would otherwise let it
 /// discover partitions that it may not read.
-fn may_count(key: &AccessKey, bucket: BucketId, prefix: &str) -> bool {
+fn may_count(key: &AccessKey, bucket: BucketId, scope: &PartitionScope) -> bool {
     key.grant(bucket).is_some_and(|(permissions, prefixes)| {
-        permissions.read
-            && prefixes
-                .read
-                .as_ref()
-                .is_none_or(|readable| prefix.starts_with(readable.as_str()))
+        permissions.read && PartitionScope::of_permission(prefixes.read.as_ref()).covers(scope)
     })
 }
 
-/// Intersects two prefixes. Returns the longer prefix if it begins with the shorter prefix, and
-/// `None` otherwise.
-fn narrower<'p>(left: &'p str, right: &'p str) -> Option<&'p str> {
-    let (short, long) = if left.len() < right.len() {
-        (left, right)
-    } else {
-        (right, left)
-    };
-    // Test for emptiness first: some CPUs compare empty strings slowly, because their pointers
-    // refer to unmapped memory.
-    (short.is_empty() || long.starts_with(short)).then_some(long)
-}
-
-fn check_covered(key: &[u8], prefix: &str, needed: Access) -> Result<(), ApiError> {
-    if prefix.is_empty() || key.starts_with(prefix.as_bytes()) {
+fn check_covered(
+    accessed: &PartitionScope,
+    permitted: &PartitionScope,
+    needed: Access,
+) -> Result<(), ApiError> {
+    if permitted.covers(accessed) {
         return Ok(());
     }
     Err(ApiError::OutsidePrefix {
         needed,
-        prefix: prefix.to_owned(),
+        scope: permitted.clone(),
     })
 }
 

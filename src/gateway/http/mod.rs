@@ -22,6 +22,7 @@ pub mod sigv4;
 #[cfg(test)]
 mod tests;
 mod throttle;
+mod unsent;
 mod words;
 
 pub use error::ApiError;

@@ -12,6 +12,7 @@ use super::limits::{
     THROTTLED_CHUNKS_PER_S_MIN, THROTTLED_SILENCE, THROTTLED_TRICKLE_BYTES,
 };
 use super::response_budget::sized_bytes;
+use super::unsent;
 use crate::call::Call;
 use crate::rate::{Allowance, Measure, RateExceeded, RateLimiter, Usage};
 use actix_web::HttpResponse;
@@ -246,6 +247,21 @@ struct ThrottledStream {
     grant: Grant,
     call: Call,
     control: Control,
+}
+
+/// Charges the part of an abandoned response that the node has already fetched. Credentials that
+/// have ended are not charged, because their replacement would inherit the debt.
+impl Drop for ThrottledStream {
+    fn drop(&mut self) {
+        let unpolled = match self.body.size() {
+            BodySize::Sized(bytes) => usize::try_from(bytes).unwrap_or(0),
+            BodySize::Stream | BodySize::None => 0,
+        };
+        let bytes = self.unsent.len().max(unpolled);
+        if bytes > 0 && self.grant.check(&self.control).is_ok() {
+            unsent::charge(&self.rates, &self.grant.allowance_for(self.call), bytes);
+        }
+    }
 }
 
 impl ThrottledStream {

@@ -176,7 +176,14 @@ impl Denials {
     }
 
     pub(super) fn write(&self, out: &mut Exposition) {
-        let counts = lock(&self.0).clone();
+        let mut counts = lock(&self.0).clone();
+        if !out.shows_names {
+            for ((reason, _, _), count) in std::mem::take(&mut counts) {
+                let series = (reason, "*".to_owned(), "*".to_owned());
+                *counts.entry(series).or_default() += count;
+            }
+        }
+
         let samples = counts.into_iter().map(|((reason, key, bucket), count)| {
             (
                 [

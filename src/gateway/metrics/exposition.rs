@@ -17,7 +17,12 @@ type Labels<const N: usize> = [(&'static str, String); N];
 
 /// Collects the metrics of one Prometheus scrape, and encodes them as text.
 #[derive(Debug, Default)]
-pub struct Exposition(Registry);
+pub struct Exposition {
+    registry: Registry,
+    /// Whether labels may contain the names of buckets and the ids of access keys. Set it only for
+    /// a scraper that has authenticated.
+    pub shows_names: bool,
+}
 
 impl Exposition {
     /// Adds a gauge without labels. A whole number is written without a fraction.
@@ -97,7 +102,7 @@ impl Exposition {
             (MetricType::Counter, None) => (name, MetricType::Unknown),
             (kind, _) => (name, kind),
         };
-        self.0.register(
+        self.registry.register(
             name,
             help.trim_end_matches('.'),
             Samples(kind, samples.into_iter().collect()),
@@ -109,7 +114,7 @@ impl Exposition {
     pub fn into_text(self) -> String {
         let mut text = String::new();
         // Writing into a string cannot fail.
-        let _ = prometheus_text::encode(&mut text, &self.0);
+        let _ = prometheus_text::encode(&mut text, &self.registry);
         text.replace(" untyped\n", " counter\n")
     }
 }

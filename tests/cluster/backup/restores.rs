@@ -165,7 +165,7 @@ fn a_whole_restore_into_another_cluster_is_a_loss_only_for_those_who_have_seen_m
     };
 
     check(&before, "lost", "InvalidRequest");
-    restore("--prefix p1");
+    restore("--partition p1");
     check(&before, "lost", "InvalidRequest");
 
     // One item is kept in the place of the backup's, and another is added.
@@ -254,7 +254,9 @@ fn each_mode_changes_what_it_announces_and_subscribers_see_it() {
     assert_eq!(items(&client), changed);
     assert_eq!(restore("--partition p0 --yes"), [1, 0, 0]);
     assert!(client.read("p0", "1").holds(&[Some("newer")]));
-    assert_eq!(restore("--prefix p --mode replace --yes"), [1, 2, 0]);
+    let neighbours = format!("restore --bucket {} --prefix p --yes", node.bucket);
+    repository.refuses(cli, &neighbours, "must end with a separator");
+    assert_eq!(restore("--mode replace --yes"), [1, 2, 0]);
     assert!(client.read("p0", "3").holds(&[Some("new")]));
     assert_eq!(restore("--mode exact --yes"), [0, 0, 2]);
     assert_eq!(items(&client), before);

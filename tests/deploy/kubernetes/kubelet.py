@@ -54,6 +54,9 @@ def prepare(pod, volume):
         for name, value in api("GET", f"secrets/{secret['secretName']}")["data"].items():
             (folder / name).write_bytes(base64.b64decode(value))
             (folder / name).chmod(secret["defaultMode"])
+    elif "emptyDir" in volume:
+        folder = FOLDER / f"{pod['metadata']['uid']}-{volume['name']}"
+        folder.mkdir(exist_ok=True)
     else:
         claim = api("GET", f"persistentvolumeclaims/{volume['persistentVolumeClaim']['claimName']}")
         folder = FOLDER / claim["metadata"]["uid"]

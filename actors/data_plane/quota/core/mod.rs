@@ -1,24 +1,24 @@
 //! The quota logic, without I/O: a node's estimate of a caller's usage, when to recount that usage,
 //! and which quota applies to a write.
 
-use troupe_base::ids::{BucketId, PartitionKey};
+use troupe_base::ids::BucketId;
 use troupe_base::limits::{
     JOB_QUOTA_LEFT_DIVISOR, QUOTA_ALLOWANCE_BYTES_MIN, QUOTA_COUNT_AGE_MS_MAX,
     QUOTA_CREDIT_DIVISOR, QUOTA_JOB_KEY_BYTES, QUOTA_PAGE_DELAY_MS, QUOTA_PAGE_ROWS,
     QUOTA_USER_ALLOWANCE_BYTES_MIN, SORT_KEY_BYTES_MAX,
 };
 use troupe_causality::Value;
-use troupe_control::AccessKey;
+use troupe_control::{AccessKey, PartitionScope};
 use troupe_quorum::message::transaction::{
     ItemAction, ItemOperation, TakeKind, TakeQuery, Transaction, TransactionBody,
 };
 use troupe_shard::{ItemWrite, Quota, QuotaLimit, QuotaOwner};
 use troupe_store::totals::Growth;
 
-/// The set of partitions that count towards a quota, as a list of buckets with a partition key
-/// prefix each.
+/// The set of partitions that count towards a quota, as a list of buckets with the partitions
+/// that count in each bucket.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct QuotaScope(pub(super) Vec<(BucketId, String)>);
+pub struct QuotaScope(pub(super) Vec<(BucketId, PartitionScope)>);
 
 #[derive(Clone, Debug)]
 pub struct CallerQuotas {
@@ -89,24 +89,23 @@ pub(super) enum Recount {
 }
 
 impl QuotaScope {
-    /// Returns the scope of the partitions in `bucket` whose keys start with `prefix`.
+    /// Returns the scope that consists of `partitions` of `bucket`.
+    pub fn new(bucket: BucketId, partitions: PartitionScope) -> QuotaScope {
+        QuotaScope(vec![(bucket, partitions)])
+    }
+
+    /// Returns the scope of the partitions in `bucket` that `prefix` [covers](PartitionScope).
     pub fn of_prefix(bucket: BucketId, prefix: &str) -> QuotaScope {
-        QuotaScope(vec![(bucket, prefix.to_owned())])
+        QuotaScope::new(bucket, PartitionScope::of_prefix(prefix))
     }
 
     /// Returns the scope of all partitions that the access key may write to.
     pub fn of_key(key: &AccessKey) -> QuotaScope {
-        let prefix = |bucket| {
-            key.prefixes(bucket)
-                .write
-                .as_ref()
-                .map_or("", PartitionKey::as_str)
-                .to_owned()
-        };
+        let covered = |bucket| PartitionScope::of_permission(key.prefixes(bucket).write.as_ref());
         let writable = key
             .buckets()
             .filter(|bucket| key.permissions(*bucket).write);
-        let mut areas: Vec<_> = writable.map(|bucket| (bucket, prefix(bucket))).collect();
+        let mut areas: Vec<_> = writable.map(|bucket| (bucket, covered(bucket))).collect();
         areas.sort_unstable();
         QuotaScope(areas)
     }

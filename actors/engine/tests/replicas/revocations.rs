@@ -40,7 +40,7 @@ async fn revoke(cluster: &Cluster, at: usize, user: &str, up_to_ms: u64) -> bool
     };
     cluster.nodes[at]
         .replicas
-        .revoke(revocation, None)
+        .revoke(revocation, wall_now(), None)
         .await
         .is_ok()
 }

@@ -20,8 +20,9 @@ use k2v_client::{
 /// range keeps the receipts of local copies, unless --prefix begins with ~copy/.
 ///
 /// `rm --partition-prefix X` deletes all partitions whose keys begin with X, such as the partitions
-/// of one account. It finishes only when another pass, one second later, finds nothing to delete.
-/// If other clients keep writing, the exit code is 4.
+/// of one account. X must end with a separator such as `/`. The command finishes only when another
+/// pass, one second later, finds nothing to delete. If other clients keep writing, the exit code
+/// is 4.
 ///
 /// On a terminal, deleting a range asks for confirmation. Without a terminal, --all,
 /// --partition-prefix and --all-partitions require --yes.
@@ -155,6 +156,16 @@ impl Rm {
         }
 
         let bucket = session.bucket()?;
+        match bucket.check_deletion_prefix(prefix).await {
+            Err(Error::InvalidArgument(InvalidArgument::NoSeparator { .. })) => {
+                return Err(Failure::usage(
+                    "--partition-prefix must end with a separator such as `/`, because cart/1 would \
+                     also cover cart/10. Nothing was deleted: `rm PK --all` deletes one partition",
+                ));
+            }
+            checked => checked?,
+        }
+
         let listing = bucket.partitions().receipts().prefix(prefix);
         if self.dry_run {
             return list(session, listing).await;

@@ -73,6 +73,21 @@ def key(name: str, value: object) -> str:
     return text
 
 
+def partition_prefix(value: object, for_one: str) -> str:
+    """Validates and returns a prefix of partition keys for temporary credentials or a deletion.
+
+    The prefix must end with a separator, which is an ASCII character other than a letter or a digit. `for_one` tells
+    the caller how to address exactly one partition instead.
+    """
+    text = key("prefix", value)
+    if not text[-1].isascii() or text[-1].isalnum():
+        raise InvalidRequest(
+            f"the prefix {text!r} must end with a separator such as '/', because it would also cover {text + '0'!r}: "
+            f"for exactly one partition, use {for_one}"
+        )
+    return text
+
+
 def subject(value: object) -> str:
     """Validates and returns the subject (the name of the recipient) of temporary credentials.
 

@@ -113,6 +113,7 @@ class BaseBucket:
         *,
         expires_in: Duration,
         prefix: str | Omitted = OMITTED,
+        partition: str | Omitted = OMITTED,
         all_partitions: bool = False,
         subject: str | Omitted = OMITTED,
         read: bool = True,
@@ -121,7 +122,9 @@ class BaseBucket:
         bytes_per_second: int | Omitted = OMITTED,
         stored_bytes: int | Omitted = OMITTED,
     ) -> Credentials:
-        """Derives temporary credentials for the partitions whose keys begin with `prefix`, or for all partitions.
+        """Derives temporary credentials for the partitions under `prefix`, for one `partition`, or for all partitions.
+
+        `prefix` must end with a separator, which is an ASCII character other than a letter or a digit, such as `/`.
 
         The credentials last at most a year, and never allow more than the access key allows at the time they are used.
         This method sends no request, so it compensates for a wrong local clock only if the client has made a call
@@ -134,13 +137,22 @@ class BaseBucket:
         Calls that exceed `requests_per_second` or `bytes_per_second` are delayed. A write that exceeds `stored_bytes`
         raises `Denied` with the code `QuotaExceeded`.
         """
-        if arguments.check("all_partitions", all_partitions, bool) == (prefix is not OMITTED):
-            raise InvalidRequest("delegate takes either a prefix, or all_partitions=True for the whole bucket")
+        arguments.check("all_partitions", all_partitions, bool)
+        if (prefix is not OMITTED) + (partition is not OMITTED) + all_partitions != 1:
+            raise InvalidRequest(
+                "delegate takes either a prefix, one partition, or all_partitions=True for the whole bucket"
+            )
+        scope: dict[str, object] = {"allPartitions": True}
+        if prefix is not OMITTED:
+            scope = {"prefix": arguments.partition_prefix(prefix, "partition=")}
+        if partition is not OMITTED:
+            scope = {"partition": arguments.key("partition", partition)}
+
         seconds = arguments.span("expires_in of a delegation", expires_in, limits.DELEGATION_YEARS_MAX)
         policy = {
             "expires": self._caller.now() + math.ceil(seconds),
             "bucket": self.name,
-            **({"allPartitions": True} if all_partitions else {"prefix": arguments.key("prefix", prefix)}),
+            **scope,
             "read": arguments.check("read", read, bool),
             "write": arguments.check("write", write, bool),
             "issued": self._caller.now_ms(),
@@ -188,9 +200,9 @@ def read(self: BaseBucket, keys: Iterable[tuple[str, str]]) -> Steps[list[Item |
 def revoke(self: BaseBucket, prefix: str | Omitted = OMITTED, *, subject: str | Omitted = OMITTED) -> Steps[None]:
     """Revokes temporary credentials that this access key has issued so far for this bucket.
 
-    Pass either `prefix` or `subject`. `prefix` revokes the credentials issued for exactly that prefix, with or without
-    a subject. `subject` revokes the credentials of that subject, whatever their prefix. Credentials issued later are
-    valid.
+    Pass either `prefix` or `subject`. `prefix` revokes the credentials for that prefix or partition key, with or
+    without a subject. If it ends with a separator, it also covers the prefixes and partitions below it. `subject`
+    revokes the credentials of that subject, whatever their prefix. Credentials issued later are valid.
     """
     if (prefix is OMITTED) == (subject is OMITTED):
         raise InvalidRequest("revoke takes either a prefix or a subject")
@@ -230,9 +242,10 @@ def partitions(
 
 
 def delete_partitions(self: BaseBucket, prefix: str) -> Steps[int]:
-    """Deletes all partitions whose keys begin with the non-empty `prefix`. Returns the number of items deleted.
+    """Deletes all partitions whose keys begin with `prefix`. Returns the number of items deleted.
 
-    Requires read and write permission. Credentials that cover only part of the prefix see and delete only that part.
+    The prefix must end with a separator, such as `/`. Raises `Denied` unless the credentials may read and write
+    everything under the prefix.
 
     Revoke the writers' credentials first. To catch writes that are still in flight, this method makes another pass
     after one second, and returns only when such a pass finds nothing. A write that is stalled for longer can still
@@ -240,7 +253,13 @@ def delete_partitions(self: BaseBucket, prefix: str) -> Steps[int]:
 
     After an error, some items may have been deleted. Call the method again to delete the rest.
     """
-    prefix = arguments.key("prefix", prefix)
+    prefix = arguments.partition_prefix(prefix, "its delete_range(all=True)")
+
+    # A listing silently omits what the credentials do not cover. Only credentials for the whole prefix may read both
+    # of these partitions.
+    probes = wire.body([{"partitionKey": key, "limit": 0} for key in (prefix, prefix + "0")])
+    yield from self._caller.call(Call("POST", Safety.READ, query={"search": ""}, body=probes), Answer.json)
+
     deleted = 0
     for number in range(limits.DELETION_PASSES_MAX):
         if number:

@@ -447,7 +447,9 @@ async fn delete_range(bucket: &Bucket, items: &Partition, step: &Step) -> Result
 fn delegation(step: &Step) -> Delegation {
     let limit = |name: &str| step.options[name].as_u64().and_then(NonZeroU64::new);
     let prefix = step.option("prefix").map(Into::into);
-    let scope = prefix.map_or(Scope::AllPartitions, Scope::Prefix);
+    let partition = step.option("partition").map(Into::into);
+    let scope = partition.map(Scope::Partition);
+    let scope = scope.unwrap_or_else(|| prefix.map_or(Scope::AllPartitions, Scope::Prefix));
 
     let mut delegation = Delegation::read(scope, step.seconds("expires_in").unwrap());
     delegation.subject = step.option("subject").map(Into::into);

@@ -181,7 +181,7 @@ fn sign_out_form(visit: &Visit<'_>, request: &RecentRequest) -> Option<Html> {
         ),
         (None, Some(prefix)) => (
             ("prefix", prefix),
-            html! { "for exactly the prefix " code { (line(prefix)) } ", including credentials with a subject." },
+            html! { "for the prefix " code { (line(prefix)) } " and everything that it covers, including credentials with a subject." },
         ),
         (None, None) => return None,
     };

@@ -14,6 +14,7 @@ use crate::model::{
 };
 use maud::{Html, html};
 use serde::de::IgnoredAny;
+use troupe_control::PartitionScope;
 
 /// Whether the permissions table is on a bucket's page or on a key's page. The page's query has the
 /// `id` of that bucket or key.
@@ -122,7 +123,7 @@ fn section<'n>(
             tr {
                 td { a.name href=(url(path, &[("id", row.id)])) { (cell(&row.name)) } }
                 td { @for (name, _, prefix) in held.clone() {
-                    span.grant { (badge(Tone::Neutral, name)) @if let Some(prefix) = prefix { " only " code { (cell(prefix)) "…" } } } " "
+                    span.grant { (badge(Tone::Neutral, name)) @if let Some(prefix) = prefix { " only " code { (cell(prefix)) @if matches!(PartitionScope::of_prefix(prefix), PartitionScope::Under(_)) { "…" } } } } " "
                 } }
                 @if may_deny { td.end { (popup(visit, ("Revoke", "danger"), &action("/grant/deny", row.id), &html! {
                     div.buttons { @for (name, _, _) in held { (checkbox(name, name, true)) } }
@@ -136,7 +137,7 @@ fn section<'n>(
         label { (noun) " name or id" input name="other" list="names" required autocomplete="off"; }
         datalist id="names" { @for name in names.take(SUGGESTIONS_MAX).filter(|name| plain(name) == *name) { option value=(name) {} } }
         div.buttons { (checkbox("read", "read", true)) (checkbox("write", "write", true)) (checkbox("owner", "owner", false)) }
-        (field("Only partition keys that begin with", "prefix", "", "keep the current prefix, if any"))
+        (field("Only this partition, or this prefix with a final separator", "prefix", "", "keep the current prefix, if any"))
         (checkbox("Remove the prefix restriction", "whole_bucket", false))
         button.primary { "Grant" }
     };

@@ -558,15 +558,15 @@ fn add_settings(bucket: &mut Bucket, wanted: Bucket, rest: &State) {
 
 /// What both allow.
 fn shared(first: &Rights, second: &Rights) -> Rights {
+    let covers = |wide: &str, narrow: &str| {
+        let is_one = wide.ends_with(|it: char| it.is_ascii_alphanumeric() || !it.is_ascii());
+        wide == narrow || (!is_one && narrow.starts_with(wide))
+    };
     let mut shared = Rights::new();
     for (right, one) in first {
         match second.get(right) {
-            Some(other) if one.starts_with(other.as_str()) => {
-                shared.insert(right.clone(), one.clone())
-            }
-            Some(other) if other.starts_with(one.as_str()) => {
-                shared.insert(right.clone(), other.clone())
-            }
+            Some(other) if covers(other, one) => shared.insert(right.clone(), one.clone()),
+            Some(other) if covers(one, other) => shared.insert(right.clone(), other.clone()),
             _ => None,
         };
     }

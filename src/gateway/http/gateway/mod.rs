@@ -31,7 +31,7 @@ use super::limits::{
 };
 use super::query::Query;
 use super::request_log::{RequestInfo, RequestLog};
-use super::response_budget::{hold, uncounted_bytes};
+use super::response_budget::{hold, sized_bytes, uncounted_bytes};
 use super::rewrites::RewriteMeter;
 use super::route::{Target, route};
 use super::sigv4::{
@@ -39,6 +39,7 @@ use super::sigv4::{
     VerifierConfig, authenticate, claimed_date_s, diagnose,
 };
 use super::throttle::{self, MeteredBody, UnpaidPipeline};
+use super::unsent;
 use super::{cors, item_limits, preconditions, words};
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::budget::{BudgetExhausted, BudgetOwner, Share};
@@ -48,6 +49,7 @@ use crate::metrics::CallKind;
 use crate::rate::RateLimiter;
 use actix_http::{ConnectionType, Request, Response};
 use actix_web::body::BoxBody;
+use actix_web::body::{BodySize, MessageBody};
 use actix_web::dev::{Payload, ServiceRequest};
 use actix_web::http::Method;
 use actix_web::http::header::{
@@ -246,7 +248,9 @@ impl Gateway {
 
         let reserved = request_state.share.as_ref().map_or(0, Share::amount);
         let overdraft = self.overdraft(&request_state, &response, reserved);
-        if request.method() != Method::HEAD {
+        if request.method() == Method::HEAD && response.body().size() != BodySize::Stream {
+            self.charge_omitted_body(&request_state, &response);
+        } else {
             response = self.throttle(&request_state, response);
         }
         for share in request_state.share.take().into_iter().chain(overdraft) {
@@ -352,7 +356,8 @@ impl Gateway {
         if requester.policy.is_none() {
             return Ok(control);
         }
-        let fetch = pin!(requester.fetch_revocations(&self.service.replicas));
+        let format = control.format.active;
+        let fetch = pin!(requester.fetch_revocations(&self.service.replicas, format));
         Self::release_during(control, fetch).await;
         self.serving_snapshot()
     }
@@ -577,6 +582,19 @@ impl Gateway {
             .map_or(0, RewriteMeter::bytes);
         let written = request_state.body_bytes.saturating_add(rewritten);
         throttle::send(&self.rates, grant, call, control, written, response)
+    }
+
+    /// Charges the body of a successful HEAD request, which the node has fetched but does not send.
+    fn charge_omitted_body(&self, request_state: &RequestState, response: &HttpResponse) {
+        if let (Some(grant), Some(call)) = (&request_state.grant, request_state.call)
+            && response.status().is_success()
+        {
+            unsent::charge(
+                &self.rates,
+                &grant.allowance_for(call),
+                sized_bytes(response),
+            );
+        }
     }
 
     /// Serves the requests that need no signature: CORS preflights and the endpoint for item

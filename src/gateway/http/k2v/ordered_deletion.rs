@@ -21,6 +21,7 @@ use troupe_quorum::message::transaction::{
 use troupe_quorum::page::items::ReadProgress;
 use troupe_quorum::range_read::deletion;
 use troupe_shard::WriteError;
+use troupe_store::range::KeyRange;
 
 /// Deletes the ranges of `queries`, and returns the number of deleted items for each query. Skips
 /// receipts, unless a query asks for them.
@@ -105,7 +106,9 @@ impl OrderedDeletion<'_> {
     /// A lease or a retry moves a job to a new key, so a listing can miss the job. A take cannot,
     /// because it is ordered with these moves.
     async fn sweep_jobs(&self, query: &DeleteQuery) -> Result<u64, ApiError> {
-        let jobs = query.listing.range_within(JobKey::PREFIX)?;
+        let jobs = query
+            .listing
+            .range_within(KeyRange::prefix(JobKey::PREFIX))?;
         if query.is_single_item || jobs.is_empty() {
             return Ok(0);
         }

@@ -12,6 +12,7 @@ use crate::http::error::ApiError;
 use crate::http::preconditions::{Preconditions, ReadDecision};
 use crate::http::query::Query;
 use crate::http::response_budget::{ResponseBudget, attach_share_if_any};
+use crate::http::unsent::FetchMeter;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_TYPE, HeaderValue};
 use actix_web::{HttpResponse, HttpResponseBuilder};
@@ -28,11 +29,19 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<CallRes
     let item = RequestedItem::new(service, request)?;
     let preconditions = Preconditions::of(request.head.headers)?;
     CallResult::later(async move {
-        let respond = |state: &Item<'_>| item.respond_on(&preconditions, state);
-        let ((response, _), share) = item
-            .memory
-            .read_item(&item.replicas, &item.partition, &item.key, respond)
-            .await?;
+        let respond = |state: &Item<'_>| {
+            item.count_item(state);
+            item.respond_on(&preconditions, state)
+        };
+        let read = async |bytes_max| {
+            item.count_attempt(bytes_max);
+            let replicas = &item.replicas;
+            replicas
+                .read_item(&item.partition, &item.key, bytes_max, &respond)
+                .await
+        };
+        let ((response, _), share) = item.memory.read(UNCOUNTED_BYTES_MAX, read).await?;
+        item.charge_unsent(response.as_ref().ok());
         Ok(attach_share_if_any(response?, share))
     })
 }
@@ -45,6 +54,7 @@ struct RequestedItem {
     replicas: Replicas,
     tokens: TokenKey,
     memory: ResponseBudget,
+    meter: Option<Box<FetchMeter>>,
 }
 
 impl RequestedItem {
@@ -61,7 +71,34 @@ impl RequestedItem {
             replicas: service.readers(request)?,
             tokens: request.control.token_key.clone(),
             memory: service.response_budget(request),
+            meter: FetchMeter::of(request.rates, request.grant.allowance_for(request.call))
+                .map(Box::new),
         })
+    }
+
+    /// Counts a read with a limit of `bytes_max` before it starts, because the client may disconnect
+    /// meanwhile. A limit above that of the first attempt is the size of a large item.
+    fn count_attempt(&self, bytes_max: usize) {
+        if let Some(meter) = &self.meter
+            && bytes_max > UNCOUNTED_BYTES_MAX
+        {
+            meter.set(bytes_max);
+        }
+    }
+
+    /// Counts the values that a read has fetched. Equal values count once, as in a response.
+    fn count_item(&self, item: &Item<'_>) {
+        if let Some(meter) = &self.meter {
+            let values = item.values().into_iter().filter_map(Value::bytes);
+            meter.set(values.map(<[u8]>::len).sum());
+        }
+    }
+
+    /// Charges the caller's byte rate for the counted bytes that `response` does not contain.
+    fn charge_unsent(&self, response: Option<&HttpResponse>) {
+        if let Some(meter) = &self.meter {
+            meter.settle(response);
+        }
     }
 
     /// Reads the item for a poll. Returns a response with the item if `is_wanted` accepts it, and
@@ -72,6 +109,7 @@ impl RequestedItem {
         is_wanted: impl Fn(&Item<'_>) -> bool,
     ) -> Result<PollRead, ApiError> {
         let render = |item: &Item<'_>| {
+            self.count_item(item);
             let expiries = item.siblings().filter_map(|(_, value)| value.expiry());
             let next = expiries.min_by_key(|expiry| expiry.left_ms(self.replicas.time().now()));
             (
@@ -87,12 +125,14 @@ impl RequestedItem {
             ..
         } = self;
         let read = async |bytes_max| {
+            self.count_attempt(bytes_max);
             replicas
                 .poll_item(signals, partition, key, bytes_max, &is_wanted, &render)
                 .await
         };
         let (((response, expiry), readers), share) =
             self.memory.read(UNCOUNTED_BYTES_MAX, read).await?;
+        self.charge_unsent(response.as_ref());
 
         Ok(match response {
             Some(response) => PollRead::Changed(attach_share_if_any(response, share)),

@@ -66,7 +66,8 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<CallRes
     }
 
     let time = cluster_time();
-    let (user, asked_ms) = parse_revoke(request.body, time.current()?)?;
+    let now = time.current()?;
+    let (user, asked_ms) = parse_revoke(request.body, now)?;
     let up_to_ms = asked_ms.max(time.for_revocations()?.0);
 
     let bucket = request
@@ -100,7 +101,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<CallRes
 
     let replicas = service.replicas.clone();
     let write = async move {
-        let written = replicas.revoke(revocation, Some(bytes_max)).await;
+        let written = replicas.revoke(revocation, now, Some(bytes_max)).await;
         line.finish(if written.is_ok() { "ok" } else { "failed" });
         written
     };

@@ -99,7 +99,7 @@ pub(crate) struct Admitted<'r> {
     /// The statistics of the busiest callers and partitions, in which the request's operations are
     /// counted.
     pub(crate) top: &'r Top,
-    pub(crate) rates: &'r RateLimiter,
+    pub(crate) rates: &'r Arc<RateLimiter>,
     /// The meter that charges the caller for existing values that a write stores again. `None` if
     /// no byte rate limit applies.
     pub(crate) rewrites: Option<&'r Rc<RewriteMeter>>,

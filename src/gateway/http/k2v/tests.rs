@@ -233,7 +233,7 @@ impl Scene {
             control: &control,
             region: "garage",
             top: &Top::default(),
-            rates: &crate::rate::RateLimiter::new(),
+            rates: &Arc::new(crate::rate::RateLimiter::new()),
             rewrites: None,
             first_partition: &OnceCell::new(),
         };

@@ -90,9 +90,10 @@ class Stage(ExitStack):
         proxies = [Proxy(fault) if isinstance(fault, str) else fault for fault in faults]
         return self.open([proxy.url for proxy in proxies], **options)[self.key]
 
-    def delegated(self, prefix: str, **policy: object) -> Remote:
+    def delegated(self, name: str, **policy: object) -> Remote:
         """A client with temporary credentials. The default deadline would outlast the longest debt of a rate."""
-        return self.open(credentials=self.kv.delegate(expires_in=600, prefix=prefix, **policy), deadline=30)
+        scope = {"prefix" if name.endswith("/") else "partition": name}
+        return self.open(credentials=self.kv.delegate(expires_in=600, **scope, **policy), deadline=30)
 
     def closing(self, remote: Remote) -> Remote:
         """Closes a client or a stream at the end of the scenario."""

@@ -567,7 +567,7 @@ def partitions_are_deleted_until_a_further_pass_finds_none(client: Client) -> No
             assert all(len(attempt.request.json) <= 20 for attempt in node.sent("delete"))
 
     for fault in ("lost", "reset", "unapplied", "slow"):
-        trial = client.run(Node([None, fault], others | {"u/bob/a": "1"}), delete)
+        trial = client.run(Node([None, None, fault], others | {"u/bob/a": "1"}), delete)
         assert not trial.last.error and trial.node.store.live() == others
 
     # A writer that never stops must not keep the call running for ever.

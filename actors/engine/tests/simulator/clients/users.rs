@@ -60,7 +60,8 @@ pub(super) async fn sign_out(client: &Client) -> Served {
         aliases: [].into(),
         date: engine.control.snapshot().clock_corrections.date(up_to_ms),
     };
-    engine.replicas.revoke(revocation, None).await?;
+    let now = troupe_base::process::cluster_now();
+    engine.replicas.revoke(revocation, now, None).await?;
 
     run.note(format_args!("signs {user} out"));
     run.oracles.users.borrow_mut().sign_outs.push(SignOut {

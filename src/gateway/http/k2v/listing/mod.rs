@@ -1,6 +1,7 @@
 //! Interprets the parameters of a listing: the key range, the direction and the limit.
 
 use crate::http::json::{push_bool, push_optional};
+use std::cmp::Ordering;
 use std::ops::Bound;
 use troupe_base::ids::{KeyError, SortKey};
 use troupe_base::limits::{PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
@@ -88,22 +89,30 @@ impl Listing {
         }
     }
 
-    /// Returns the key range that the parameters select, restricted to keys that begin with the
-    /// argument `prefix`.
-    pub(crate) fn range_within(&self, prefix: &str) -> Result<KeyRange, ListingError> {
+    /// Returns the key range that the parameters select, restricted to the keys of `within`.
+    pub(crate) fn range_within(&self, within: KeyRange) -> Result<KeyRange, ListingError> {
         let mut range = self.range()?;
-        let within = KeyRange::prefix(prefix);
-        if let Bound::Excluded(end) = &within.high {
-            range.high = match range.high {
-                Bound::Included(high) if high < *end => Bound::Included(high),
-                high => lower_high(high, end),
-            };
-        }
-        if !matches!(&range.low, Bound::Included(low) | Bound::Excluded(low) if low.as_slice() >= prefix.as_bytes())
-        {
+        if is_tighter(&within.low, &range.low, Ordering::Greater) {
             range.low = within.low;
         }
+        if is_tighter(&within.high, &range.high, Ordering::Less) {
+            range.high = within.high;
+        }
         Ok(range)
+    }
+}
+
+/// Returns whether `bound` admits no key that `other` excludes. `inwards` is how a key within the
+/// range compares to these bounds: `Greater` for lower bounds, and `Less` for upper bounds.
+fn is_tighter(bound: &Bound<Vec<u8>>, other: &Bound<Vec<u8>>, inwards: Ordering) -> bool {
+    use Bound::{Excluded, Included, Unbounded};
+    match (bound, other) {
+        (_, Unbounded) => true,
+        (Unbounded, _) => false,
+        (Included(key), Excluded(other)) => key.cmp(other) == inwards,
+        (Excluded(key), Excluded(other)) | (Included(key) | Excluded(key), Included(other)) => {
+            key.cmp(other) != inwards.reverse()
+        }
     }
 }
 

@@ -3,6 +3,7 @@ use proptest::prelude::*;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use troupe_causality::Item;
+use troupe_control::PartitionScope;
 use troupe_quorum::page::items::{ItemFilter, ItemsReader, PageQuery, ReadProgress, SourcePage};
 use troupe_quorum::page::{PageBudget, PageLimits, Selection};
 
@@ -139,12 +140,15 @@ proptest! {
         keys in proptest::collection::btree_set(key(), 0..30),
         listing in listing(),
         prefix in key(),
+        is_one in any::<bool>(),
     ) {
+        let scope = if is_one { PartitionScope::One(prefix.clone()) } else { PartitionScope::Under(prefix.clone()) };
         let whole = listing.range().unwrap();
-        let within = listing.range_within(&prefix).unwrap();
+        let within = listing.range_within(scope.range()).unwrap();
         prop_assert_eq!(within.descending, listing.reverse);
         for key in keys.iter().chain([&prefix]).chain(&listing.start).chain(&listing.end) {
-            prop_assert_eq!(within.contains(key), whole.contains(key) && key.starts_with(&prefix), "{}", key);
+            let is_in_scope = if is_one { *key == prefix } else { key.starts_with(&prefix) };
+            prop_assert_eq!(within.contains(key), whole.contains(key) && is_in_scope, "{}", key);
         }
     }
 

@@ -29,6 +29,7 @@ use std::collections::BTreeSet;
 use stream::Rendered;
 use troupe_base::ids::{Partition, PartitionKey};
 use troupe_causality::{HistoryStamp, NodeTag, StoreChange};
+use troupe_control::PartitionScope;
 use troupe_polls::feed::PartitionPosition;
 
 /// Handles Watch: validates the request and starts the event stream. Failures after validation are
@@ -57,21 +58,20 @@ pub(super) async fn serve(
         .unwrap_or_default();
     id_parts::check_size(last_id)?;
 
-    let Some(keys) = query.keys()? else {
+    let keys = if let Some(keys) = query.keys()? {
+        keys
+    } else {
         let asked = query.prefix.as_deref().unwrap_or_default();
         if !asked.is_empty() {
             PartitionKey::new(asked)?;
         }
-        let prefix = request.grant.partition_prefix(asked)?;
-        request.count(None);
-        let share = request
-            .grant
-            .weigh(Purpose::Poll, last_id.len() / UNCOUNTED_BYTES_MAX)?;
-        let response = match BucketEvents::resume(service, request, prefix, last_id).await {
-            Ok(source) => stream::respond(service, request, source),
-            Err(error) => stream::fail(request, &error),
-        };
-        return Ok(CallResult::Now(share.into_iter().fold(response, hold)));
+        match request.grant.partitions_under(asked)? {
+            PartitionScope::Under(prefix) => {
+                return watch_prefix(service, request, prefix, last_id).await;
+            }
+            // A feed for this key as a prefix would also deliver the partition's neighbours.
+            PartitionScope::One(key) => [PartitionKey::new(&key)?].into(),
+        }
     };
 
     let partitions: Vec<Partition> = keys
@@ -106,6 +106,24 @@ pub(super) async fn serve(
         without_position,
     };
     let response = stream::respond(service, request, source);
+    Ok(CallResult::Now(share.into_iter().fold(response, hold)))
+}
+
+/// Starts the event stream for all partitions whose keys begin with `prefix`.
+async fn watch_prefix(
+    service: &Service,
+    request: &Admitted<'_>,
+    prefix: String,
+    last_id: &str,
+) -> Result<CallResult, ApiError> {
+    request.count(None);
+    let share = request
+        .grant
+        .weigh(Purpose::Poll, last_id.len() / UNCOUNTED_BYTES_MAX)?;
+    let response = match BucketEvents::resume(service, request, prefix, last_id).await {
+        Ok(source) => stream::respond(service, request, source),
+        Err(error) => stream::fail(request, &error),
+    };
     Ok(CallResult::Now(share.into_iter().fold(response, hold)))
 }
 

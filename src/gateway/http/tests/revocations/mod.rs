@@ -16,10 +16,10 @@ mod node;
 use crate::call::Access;
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
-use crate::http::k2v::tests::{CALLER, OWNER, Scene};
+use crate::http::k2v::tests::{CALLER, NODE, OWNER, Scene};
 use crate::http::limits::GRANT_CHECK_INTERVAL;
 use futures_util::future::join_all;
-use model::{Credentials, Model, Named, Scope, SignOut};
+use model::{Credentials, EarlyUse, Model, Named, Scope, SignOut};
 use node::{Clock, Environment, Node, layout_of};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -31,6 +31,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use troupe_base::clock::{WallMs, simulate_clocks, wall_now};
+use troupe_base::format::FormatVersion;
 use troupe_base::ids::{BucketId, NodeId};
 use troupe_base::limits::{
     CLOCK_CORRECTION_MS_MAX, CUT_OFF_AFTER_MS, ISSUED_AHEAD_MS_MAX, REVOCATION_REFRESH_MS,
@@ -54,7 +55,8 @@ const CUT_OFF_AFTER: Duration = Duration::from_millis(CUT_OFF_AFTER_MS);
 const REVOKED: &str = "RevokedToken";
 
 /// The test fails unless each of these has happened.
-const EFFECTS: [&str; 12] = [
+const EFFECTS: [&str; 13] = [
+    "a revocation follows an early use",
     "credentials are admitted",
     "a prefix is refused",
     "a subject is refused",
@@ -215,7 +217,7 @@ impl Scenario {
             model: Model {
                 buckets: [first].into(),
                 names: [((None, "app".to_owned()), first)].into(),
-                sign_outs: Vec::new(),
+                ..Model::default()
             },
             rng: StdRng::seed_from_u64(seed).into(),
             effects: BTreeSet::new(),
@@ -234,6 +236,16 @@ impl Scenario {
             scenario.nodes.push(node);
         }
         scenario.connect_all();
+        if scenario.clocks != Clocks::BeforeTheFuture {
+            let version = FormatVersion::V0_2;
+            let raised = [NODE].into();
+            scenario.order(Command::FinalizeUpgrade { version }).await;
+            scenario
+                .order(Command::ActivateFormat { version, raised })
+                .await;
+            let control = &scenario.environment.service.control;
+            assert_eq!(control.snapshot().format.active, version);
+        }
         for _ in 0..scenario.pick(&[1, 1, 2, 5]) {
             scenario.create_bucket().await;
         }
@@ -300,6 +312,9 @@ impl Scenario {
         let follows_a_step = |call: &Call| self.known[call.node].moved_back_ms.is_some();
         let follows_a_step = calls.iter().any(follows_a_step);
         self.record_if(follows_a_step, "a revocation follows a step back");
+        let now_ms = self.nodes[calls[0].node].clock.now_ms();
+        let (used_ms, _) = self.model.dates_of_early_uses(earlier.key, now_ms);
+        self.record_if(used_ms > now_ms, "a revocation follows an early use");
 
         if self.one_in(10) {
             self.check_that_a_user_revokes_nothing().await;
@@ -364,13 +379,17 @@ impl Scenario {
             Instant::now() + time_limit
         });
         let (highest_ms, step_ms) = self.known[call.node].moved_back_ms.unwrap_or_default();
-        let least_ms = now_ms.max(highest_ms).max(call.now_ms.unwrap_or(0));
+        let (used_ms, ahead_ms) = self.model.dates_of_early_uses(call.key, now_ms);
+        let least_ms = now_ms
+            .max(highest_ms)
+            .max(call.now_ms.unwrap_or(0))
+            .max(used_ms);
         let bucket = self.model.resolve(call.key, &call.bucket).unwrap();
         Some(SignOut {
             scope: Scope::User(call.key, call.named, bucket),
             names: self.model.names_of(call.key, bucket),
             least_ms,
-            most_ms: least_ms.max(now_ms + step_ms),
+            most_ms: least_ms.max(now_ms + step_ms).max(ahead_ms),
             is_from_the_future: self.clocks == Clocks::InTheFuture,
             binds: binds.collect(),
         })
@@ -618,6 +637,20 @@ impl Scenario {
     }
 
     fn record_asked(&mut self, at: usize, credentials: &Credentials) -> bool {
+        let issued_ms = credentials.issued_ms.unwrap_or(0);
+        let lead_ms = issued_ms.saturating_sub(self.nodes[at].clock.now_ms());
+        if (1..=ISSUED_AHEAD_MS_MAX).contains(&lead_ms) {
+            // A node that was cut off does not repeat a failed write, and nodes whose clocks differ
+            // by minutes take each other's records for mistakes.
+            let was_cut_off = self.absent == Some(at) || self.known[at].reconnected.is_some();
+            self.model.early_uses.push(EarlyUse {
+                key: credentials.key,
+                issued_ms,
+                lead_ms,
+                is_recorded: self.clocks == Clocks::Steady && !was_cut_off,
+            });
+        }
+
         let users = credentials.named().map(|named| (credentials.key, named));
         let known = self.known[at].asked.len();
         self.known[at].asked.extend(users);
@@ -659,7 +692,7 @@ impl Scenario {
     }
 
     async fn call_as_user(&self, at: usize, credentials: &Credentials) -> Option<String> {
-        let partition = format!("{}p", credentials.prefix.unwrap_or_default());
+        let partition = credentials.prefix.unwrap_or("p");
         let search = json!([{ "partitionKey": partition }]);
         let (method, query, body) = match self.pick(credentials.rights) {
             // An item would go by the layout of the shared control plane, which has one node.

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 use troupe_base::ids::BucketId;
 use troupe_control::KeyId;
+use troupe_data_plane::ISSUED_AHEAD_STEP_MS;
 
 #[derive(Clone, Debug)]
 pub(super) struct Credentials {
@@ -50,8 +51,18 @@ pub(super) struct SignOut {
     pub(super) binds: Vec<Instant>,
 }
 
+/// Credentials that were presented to a node before their date.
+pub(super) struct EarlyUse {
+    pub(super) key: KeyId,
+    pub(super) issued_ms: u64,
+    pub(super) lead_ms: u64,
+    /// Whether the node accepted them while it could store their date.
+    pub(super) is_recorded: bool,
+}
+
 #[derive(Default)]
 pub(super) struct Model {
+    pub(super) early_uses: Vec<EarlyUse>,
     pub(super) buckets: BTreeSet<BucketId>,
     /// A local name has its key.
     pub(super) names: BTreeMap<(Option<KeyId>, String), BucketId>,
@@ -59,10 +70,13 @@ pub(super) struct Model {
 }
 
 impl Credentials {
-    /// The two ways to name them in a revocation.
+    /// The ways to name them in a revocation. The only separator in the test's prefixes is `/`.
     pub(super) fn named(&self) -> impl Iterator<Item = Named> + use<> {
-        let prefix = self.prefix.map_or(Named::AllPartitions, Named::Prefix);
-        [prefix].into_iter().chain(self.subject.map(Named::Subject))
+        let name = self.prefix.unwrap_or_default();
+        let above = name.match_indices('/').map(|(at, _)| &name[..=at]);
+        let own = self.prefix.map_or(Named::AllPartitions, Named::Prefix);
+        let named = above.map(Named::Prefix).chain([own]);
+        BTreeSet::from_iter(named.chain(self.subject.map(Named::Subject))).into_iter()
     }
 }
 
@@ -86,6 +100,17 @@ impl SignOut {
 }
 
 impl Model {
+    /// The dates between which early uses put a revocation that is made at `now_ms`.
+    pub(super) fn dates_of_early_uses(&self, key: KeyId, now_ms: u64) -> (u64, u64) {
+        let uses = || {
+            let uses = self.early_uses.iter().filter(move |it| it.key == key);
+            uses.filter(move |it| it.issued_ms + ISSUED_AHEAD_STEP_MS > now_ms)
+        };
+        let least = uses().filter(|it| it.is_recorded).map(|it| it.issued_ms);
+        let most = uses().map(|it| (it.issued_ms + ISSUED_AHEAD_STEP_MS).max(now_ms + it.lead_ms));
+        (least.max().unwrap_or(0), most.max().unwrap_or(0))
+    }
+
     /// A key's local name hides a global one.
     pub(super) fn resolve(&self, key: KeyId, name: &str) -> Option<BucketId> {
         let named = |owner| self.names.get(&(owner, name.to_owned())).copied();

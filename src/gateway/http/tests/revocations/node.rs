@@ -179,7 +179,9 @@ impl Node {
         let admit = async {
             let control = service.control.snapshot().clone();
             let mut requester = Requester::new(&signed, &control)?;
-            requester.fetch_revocations(&service.replicas).await;
+            requester
+                .fetch_revocations(&service.replicas, control.format.active)
+                .await;
             Grant::new(&control, &requester, &credentials.bucket, access)
         };
         self.clock.run(admit).await

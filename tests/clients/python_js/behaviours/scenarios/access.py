@@ -47,13 +47,29 @@ def delegated_credentials_are_confined(stage, kv, key) -> None:
     writer = stage.delegated(f"{key}/ann/", write=True)
     writer[notes].create("a", "1")
     fails("Denied", writer[f"{key}/bob/notes"].get, "a")
-    fails("InvalidRequest", writer.delegate, expires_in=600, prefix=key)
+    fails("InvalidRequest", writer.delegate, expires_in=600, partition=key)
     plaintext_http("PUT", writer[notes].presign("b", method="PUT"), b"2")
     equal(plaintext_http("GET", writer[notes].presign("b")), "2")
 
-    reader = stage.open(credentials=lambda _: kv.delegate(expires_in=600, prefix=key))
+    reader = stage.open(credentials=lambda _: kv.delegate(expires_in=600, prefix=f"{key}/"))
     equal(reader[notes].get("a").text(), "1")
     fails("Denied", reader[notes].set, "a", "2")
+
+    # A prefix without a separator would cover its neighbours.
+    for slip in (f"{key}/ann", f"{key}/1", f"{key}/é", f"{key}/🙂"):
+        fails("InvalidRequest", kv.delegate, expires_in=600, prefix=slip)
+        fails("InvalidRequest", kv.delete_partitions, slip)
+    for separator in ":-_#\n":
+        kv.delegate(expires_in=600, prefix=key + separator)
+
+    one = stage.open(credentials=kv.delegate(expires_in=600, partition=f"{key}/ann/", write=True))
+    one[f"{key}/ann/"].create("a", "1")
+    fails("Denied", one[notes].get, "a")
+
+    # Credentials for a part of a prefix delete none of it.
+    fails("Denied", writer.delete_partitions, f"{key}/")
+    fails("Denied", one.delete_partitions, f"{key}/ann/")
+    equal(writer.delete_partitions(f"{key}/ann/"), 3)
 
 
 def key_that_cannot_read_sets_deletes_and_enqueues(stage, key, items) -> None:
@@ -86,7 +102,7 @@ def delegated_limits_apply(stage, key) -> None:
 
 def revoked_credentials_are_denied(stage, key) -> None:
     def issue(_=None):
-        return kv.delegate(expires_in=600, prefix=key)
+        return kv.delegate(expires_in=600, partition=key)
 
     # In a browser, a dead endpoint would make the outcome of a refused revocation unknown.
     kv = stage.open(SURVIVORS)
@@ -104,7 +120,7 @@ def revoked_credentials_are_denied(stage, key) -> None:
 
 def subject_is_revoked_alone(stage, key) -> None:
     def member(subject, prefix=key):
-        return stage.open(SURVIVORS, kv.delegate(expires_in=600, prefix=prefix, subject=subject))[prefix]
+        return stage.open(SURVIVORS, kv.delegate(expires_in=600, partition=prefix, subject=subject))[prefix]
 
     kv, bob = stage.open(SURVIVORS), f'{key} "bö"'
     ann, elsewhere = member(f"{key} ann"), member(bob, f"{key}/other")
@@ -124,7 +140,7 @@ def subject_is_revoked_alone(stage, key) -> None:
 def ended_credentials_are_renewed_by_their_function(stage, kv, key) -> None:
     def issue(_):
         assert next(calls) != 1, "the backend is busy"
-        return kv.delegate(expires_in=600, prefix=key)
+        return kv.delegate(expires_in=600, partition=key)
 
     calls = itertools.count()
     watch = stage.closing(stage.open(credentials=issue).watch([key]))
@@ -142,7 +158,7 @@ def wrong_clock_is_corrected(stage, key) -> None:
         kv, name = stage.open(SURVIVORS[:1]), str(seconds)
         kv[key].create(name, "1")
         equal(plaintext_http("GET", kv[key].presign(name, expires_in=600)), "1")
-        assert stage.open(credentials=kv.delegate(expires_in=600, prefix=key))[key].get(name).exists
+        assert stage.open(credentials=kv.delegate(expires_in=600, partition=key))[key].get(name).exists
 
     # A node accepts a signature that is ten minutes ahead, but rejects an idempotency key that is.
     set_clock_error(600)
@@ -151,7 +167,7 @@ def wrong_clock_is_corrected(stage, key) -> None:
 
 def misled_clock_is_corrected(stage, key) -> None:
     def derived_are_valid():
-        reader = stage.open(credentials=kv.delegate(expires_in=1800, prefix=key))
+        reader = stage.open(credentials=kv.delegate(expires_in=1800, partition=key))
         url = kv[key].presign("a", expires_in=1800)
         return status_of("GET", url) != 403, outcome(reader[key].get.start("a")) != "Denied"
 

@@ -67,7 +67,7 @@ def pipelined_calls_have_their_own_outcomes(stage, kv, key, items) -> None:
     large = "x" * (1 << 20)
     items.set_many({"a": "1", "large": large})
     proxy = Proxy("all:compress+")
-    user = stage.open([proxy.url], kv.delegate(expires_in=600, prefix=key, write=True))
+    user = stage.open([proxy.url], kv.delegate(expires_in=600, partition=key, write=True))
     own = user[key]
 
     with one_turn():
