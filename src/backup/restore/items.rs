@@ -177,7 +177,7 @@ impl Restore<'_> {
                 // A possibly stale item must neither overwrite nor delete an existing item.
                 let mode = if is_stale { RestoreMode::Missing } else { mode };
                 if mode == RestoreMode::Exact || !record.is_deleted() {
-                    let is_left_out = leaves_out_transient && is_transient(&record);
+                    let is_left_out = leaves_out_transient && is_transient(&record, self.now);
                     let batch = Batch {
                         is_stale,
                         is_left_out,

@@ -9,7 +9,7 @@ use super::target::TargetState;
 use super::{Part, PartitionFilter, Restore};
 use crate::cluster::request::RestoreMode;
 use crate::error::BackupError;
-use crate::record::Record;
+use crate::record::{BackupTime, Record};
 use futures_util::TryStreamExt;
 use troupe_quorum::message::transaction::JobKey;
 
@@ -116,10 +116,11 @@ impl Restore<'_> {
     }
 }
 
-/// Returns whether `record` is a job or has an expiring value, as sessions and locks do.
-/// Applications delete such items to close them.
-pub(super) fn is_transient(record: &Record) -> bool {
+/// Returns whether `record` is a job, or has a value that expires after `now`, as sessions and locks
+/// do. Applications delete such items to close them. A value that has already expired is never
+/// restored, so it does not keep its siblings from being restored.
+pub(super) fn is_transient(record: &Record, now: BackupTime) -> bool {
     let mut values = record.values.iter().flatten();
-    values.any(|value| value.expires_ms.is_some())
+    values.any(|value| value.expires_ms > Some(now.0))
         || JobKey::parse(record.sort_key.as_str()).is_some()
 }

@@ -153,6 +153,8 @@ pub struct Restore<'a> {
     /// Whether the backup was made from the cluster that it is being restored into.
     is_same_cluster: bool,
     present: Catalog,
+    /// The cluster time at which the plan was made.
+    now: BackupTime,
     parts: Vec<Part>,
     keys: Vec<KeyEntry>,
     /// The backed-up access keys whose restrictions are applied to the cluster, including keys that
@@ -251,6 +253,7 @@ impl<'a> Restore<'a> {
                     meter,
                     is_same_cluster: repository.cluster.get() == Some(id),
                     present,
+                    now,
                     parts: Vec::new(),
                     keys: Vec::new(),
                     restricted_keys: Vec::new(),
