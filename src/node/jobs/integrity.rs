@@ -59,7 +59,8 @@ pub(super) fn salvages(salvages: &Salvages, engine: &Engine) -> JobReport {
             "the store of this node was damaged, and {shards} of its shards lost rows that no other \
              node has, so reads of them fail with 503. The lost key ranges are in {files}. Check \
              the disk, and then either restore a snapshot, or continue without those rows with \
-             `troupe repair accept-data-loss` and restore them from a backup"
+             `troupe repair accept-data-loss` and restore them with `troupe backup restore \
+             REPOSITORY --bucket NAME --mode missing`"
         ),
     };
     report.alarms.push(AlarmKind::StoreDamaged.raise(text));
