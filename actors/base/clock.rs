@@ -45,6 +45,15 @@ pub fn monotonic_now() -> Instant {
     Instant::now()
 }
 
+/// Returns the time for which the operating system has suspended this machine since it booted, in
+/// milliseconds. A paused virtual machine is not suspended in this sense.
+pub(crate) fn suspended_ms() -> u64 {
+    if simulated().is_some() {
+        return 0;
+    }
+    crate::platform::suspended_ms()
+}
+
 /// A clock for measuring the age of a lease, or of another permission that must not expire late.
 ///
 /// Every forward jump of the wall clock counts as time during which the machine was suspended,

@@ -45,6 +45,20 @@ pub(crate) fn ram_bytes() -> u64 {
     *BYTES.get_or_init(|| ram_bytes_of_macos().unwrap_or(ASSUMED_RAM_BYTES))
 }
 
+/// Returns the time for which the machine has been suspended since it booted, in milliseconds.
+/// Always zero in a portable build, where a suspension therefore looks like a step of the clock.
+pub(crate) fn suspended_ms() -> u64 {
+    #[cfg(target_os = "linux")]
+    if !IS_PORTABLE {
+        use rustix::time::{ClockId, clock_gettime};
+        let [awake_ms, total_ms] = [ClockId::Monotonic, ClockId::Boottime]
+            .map(clock_gettime)
+            .map(|time| time.tv_sec * 1000 + time.tv_nsec / 1_000_000);
+        return u64::try_from(total_ms - awake_ms).unwrap_or(0);
+    }
+    0
+}
+
 /// Returns the RAM size on macOS. Runs the `sysctl` command, because the system call would need
 /// `unsafe`.
 fn ram_bytes_of_macos() -> Option<u64> {

@@ -4,7 +4,7 @@
 use super::item::{Item, Value};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::{ClusterTime, TimeUnknown};
+use troupe_base::cluster_time::{ClockStep, ClusterTime, TimeUnknown};
 use troupe_base::limits::{CLOCK_JUMP_MS_MIN, CLOCK_SKEW_MS, EXPIRY_UNIX_MS_MAX};
 
 /// The number of low bits in an encoded [`Expiry`] that contain the expiry time in Unix
@@ -183,9 +183,23 @@ impl Item<'_> {
     /// repair. Permanent deletion uses the more conservative time [`ClusterTime::deletes_upto`].
     pub fn expire(&mut self, now: impl Into<ClusterTime>) -> bool {
         let now = now.into();
+        self.expire_if(|expiry| expiry.left_ms(now) == 0)
+    }
+
+    /// Does what [`Item::expire`] does, but keeps each value whose time to live has ended only
+    /// because the clock made the forward `step`.
+    pub fn expire_leases(&mut self, now: ClusterTime, step: ClockStep) {
+        self.expire_if(|expiry| {
+            let ttl_ms = u64::from(expiry.ttl_s) * 1000;
+            let reached = expiry.certainly_reached(now);
+            expiry.is_due(reached) && !step.shortens(expiry.moment(), ttl_ms, reached)
+        });
+    }
+
+    fn expire_if(&mut self, has_expired: impl Fn(Expiry) -> bool) -> bool {
         let mut has_changed = false;
         for (_, value) in self.siblings_mut() {
-            if let Some(expiry) = value.expiry().filter(|expiry| expiry.left_ms(now) == 0) {
+            if let Some(expiry) = value.expiry().filter(|expiry| has_expired(*expiry)) {
                 *value = Value::Expired(expiry);
                 has_changed = true;
             }

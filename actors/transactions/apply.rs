@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::ClusterTime;
+use troupe_base::cluster_time::{ClockStep, ClusterTime};
 use troupe_base::ids::{Partition, SortKey, WriterId};
 use troupe_base::limits::REGISTER_TIMES_PER_MS;
 use troupe_causality::{Context, Dot, Expiry, Item, Value};
@@ -10,8 +10,8 @@ use troupe_quorum::message::transaction::{
     ItemAction, ItemOperation, JobKey, OperationResult, RequeueReason,
 };
 use troupe_shard::{
-    FailedCondition, FailureReason, ItemWrite, Quota, ShardLimits, WriteError, WrittenVersion,
-    quota_charge,
+    Condition, FailedCondition, FailureReason, ItemWrite, Quota, ShardLimits, WriteError,
+    WrittenVersion, quota_charge,
 };
 use troupe_store::totals::Growth;
 
@@ -26,6 +26,8 @@ pub struct LeaderTime {
     pub cluster: ClusterTime,
     /// The time that decides which queued jobs are due.
     pub jobs: WallMs,
+    /// The last forward step of the cluster time, which must not end a lock early.
+    pub step: ClockStep,
 }
 
 impl LeaderTime {
@@ -91,11 +93,25 @@ impl Applier {
         }
 
         // All conditions see the items as they were before the transaction.
-        let failure =
-            |operation: &ItemOperation| failure(operation, &self.shown(old(&operation.sort_key)));
+        let failure = |operation: &ItemOperation| {
+            failure(
+                operation,
+                &self.shown_to(operation, old(&operation.sort_key)),
+            )
+        };
         let failed: Vec<_> = operations.iter().filter_map(failure).collect();
         if !failed.is_empty() {
             return Err(WriteError::ConditionFailed(failed));
+        }
+
+        // After a step of the clock, a lock can look free while its holder still counts on it.
+        let takes_running_lease = |operation: &ItemOperation| {
+            operation.condition == Some(Condition::Absent)
+                && operation.expiry().is_some()
+                && !self.leased(old(&operation.sort_key)).is_tombstone()
+        };
+        if operations.iter().any(takes_running_lease) {
+            return Err(WriteError::TimeUnknown);
         }
 
         // Each action sees the effects of the earlier actions.
@@ -136,6 +152,27 @@ impl Applier {
         shown
     }
 
+    /// Returns `item` like [`Applier::shown`], but with the values that only a forward step of the
+    /// clock has hidden.
+    fn leased<'i>(&self, item: &'i Item<'_>) -> Item<'i> {
+        let mut leased = item.borrowed();
+        leased.expire_leases(self.now.cluster, self.now.step);
+        leased
+    }
+
+    /// Returns `item` as `operation` sees it. An operation with the `ETag` of a value that a step of
+    /// the clock has hidden still sees that value, so that a lock's holder can renew or release it.
+    fn shown_to<'i>(&self, operation: &ItemOperation, item: &'i Item<'_>) -> Item<'i> {
+        if let Some(Condition::Matches(etag)) = operation.condition
+            && self.now.step.gain_ms > 0
+            && let leased = self.leased(item)
+            && leased.etag() == etag
+        {
+            return leased;
+        }
+        self.shown(item)
+    }
+
     /// Allocates the next logical time of the shard's register. The result is above all times used
     /// so far, and keeps up with the wall clock.
     pub(super) fn next_time(&mut self) -> u64 {
@@ -156,7 +193,7 @@ impl Applier {
         news: &mut ItemsByKey<'i>,
     ) -> Result<OperationResult, WriteError> {
         let key = &operation.sort_key;
-        let shown = self.shown(&item);
+        let shown = self.shown_to(operation, &item);
         let refusal = |reason| WriteError::ConditionFailed(vec![failed(key, &shown, reason)]);
         let values = || {
             live_values(&shown)

@@ -15,6 +15,7 @@ mod core;
 mod estimate;
 mod own;
 mod peer;
+mod step;
 #[cfg(test)]
 mod tests;
 
@@ -23,8 +24,10 @@ pub use self::core::ClockCore;
 pub use self::estimate::{ClockEstimate, majority_time};
 pub use self::own::{ClockReading, SavedTime, UntrustedClock};
 pub use self::peer::{ClockReport, ReportSource};
+pub use self::step::ClockStep;
 
-use super::clock::{WallMs, monotonic_now, wall_now};
+use self::step::StepDetector;
+use super::clock::{WallMs, monotonic_now, suspended_ms, wall_now};
 use super::ids::NodeId;
 use crate::lock;
 use arc_swap::ArcSwap;
@@ -43,6 +46,7 @@ struct Shared {
     started: Instant,
     core: Mutex<ClockCore>,
     estimate: ArcSwap<ClockEstimate>,
+    steps: Mutex<StepDetector>,
 }
 
 impl ClusterClock {
@@ -56,6 +60,7 @@ impl ClusterClock {
                 started,
                 core: Mutex::new(core),
                 estimate,
+                steps: Mutex::default(),
             }),
         }
     }
@@ -63,6 +68,20 @@ impl ClusterClock {
     /// Returns the current cluster time.
     pub fn now(&self) -> ClusterTime {
         self.shared.estimate.load().at(read(self.shared.started))
+    }
+
+    /// Returns the current cluster time, and its last forward step. Unlike [`ClusterClock::now`],
+    /// this method takes a lock.
+    ///
+    /// A suspension of this machine is no step, because that time has really passed.
+    pub fn now_with_step(&self) -> (ClusterTime, ClockStep) {
+        let mut steps = lock(&self.shared.steps);
+        let reading = read(self.shared.started);
+        let time = self.shared.estimate.load().at(reading);
+        (
+            time,
+            steps.observe(time, reading.monotonic_ms + suspended_ms()),
+        )
     }
 
     /// Returns the reasons why the local wall clock is untrusted, if any. See
@@ -119,6 +138,7 @@ impl ClusterClock {
     /// [`ClockCore::tick`].
     pub fn tick(&self) {
         self.change(ClockCore::tick);
+        self.now_with_step();
     }
 
     /// Accepts the local wall clock as correct, even after a jump. See [`ClockCore::trust`].

@@ -237,6 +237,7 @@ impl Leader {
             wall: WallMs(1000),
             cluster: ClusterTime::default(),
             jobs: WallMs(1000),
+            step: troupe_base::cluster_time::ClockStep::default(),
         };
         let effects = self.decision.step(now, event);
         self.describe(effects)

@@ -236,11 +236,12 @@ impl LeaderQueues {
     }
 
     fn leader_time(&self, router: &Router) -> LeaderTime {
-        let cluster = router.shards().time().now();
+        let (cluster, step) = router.shards().time().now_with_step();
         LeaderTime {
             wall: cluster.estimate,
             cluster,
             jobs: self.job_time_at(cluster),
+            step,
         }
     }
 

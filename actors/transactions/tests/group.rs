@@ -34,6 +34,7 @@ pub(super) fn now() -> LeaderTime {
         wall: NOW,
         cluster: NOW.into(),
         jobs: NOW,
+        step: troupe_base::cluster_time::ClockStep::default(),
     }
 }
 

@@ -68,6 +68,7 @@ fn stall_in_a_backoff(
         wall: WallMs(1000),
         cluster: ClusterTime::default(),
         jobs: WallMs(1000),
+        step: troupe_base::cluster_time::ClockStep::default(),
     };
     let (mut decision, effects) = Decision::start(LeaderTerm::default(), plan, vec![request]);
     let mut effects = VecDeque::from(effects);
@@ -151,6 +152,7 @@ fn a_delay_that_begins_after_a_sleep_of_eight_hours_lasts_as_long_as_it_was_aske
             wall: cluster.estimate,
             cluster,
             jobs: cluster.earliest,
+            step: troupe_base::cluster_time::ClockStep::default(),
         };
         for delay in [0, 1, 30, 31, 60, 120, 240] {
             let due = WallMs(now.due_after(delay * MINUTE));
@@ -174,6 +176,7 @@ fn a_time_to_live_that_was_dated_before_a_backoff_is_refused_and_a_date_is_not()
                 wall: now,
                 cluster: now.into(),
                 jobs: now,
+                step: troupe_base::cluster_time::ClockStep::default(),
             },
             limits: ShardLimits::default(),
             time: 0,

@@ -3,11 +3,14 @@
 use super::group::{NOW, act, get, item, job, key, now, set, value};
 use crate::apply::{Applier, ItemsByKey, LeaderTime};
 use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::ClockStep;
 use troupe_causality::{ETag, Expiry, Value};
 use troupe_quorum::message::transaction::{
     ItemAction, ItemOperation, JobKey, OperationResult, RequeueReason,
 };
-use troupe_shard::{FailureReason, Quota, QuotaLimit, QuotaOwner, ShardLimits, WriteError};
+use troupe_shard::{
+    Condition, FailureReason, Quota, QuotaLimit, QuotaOwner, ShardLimits, WriteError,
+};
 use troupe_test_fakes::model::partition;
 
 /// The number of items that change, and the result of the first operation.
@@ -136,4 +139,51 @@ fn a_job_without_a_delay_is_due_at_once_although_the_time_of_jobs_lags() {
     let jobs = WallMs(NOW.0 - 50);
     let lagging = LeaderTime { jobs, ..now() };
     assert_eq!([0, 1].map(|ms| lagging.due_after(ms)), [jobs.0, NOW.0 + 1]);
+}
+
+#[test]
+fn after_a_step_of_the_clock_only_the_holder_can_write_a_lock_until_its_lease_ends() {
+    let lease = |start_ms| Expiry::after(WallMs(start_ms).into(), 30_000);
+    let held = item(Value::until(b"first"[..].into(), lease(100_000)));
+    let etag = held.etag();
+    let olds = ItemsByKey::from([(key("lock"), held)]);
+
+    // The clock was set a minute ahead as soon as the lock had been taken.
+    let after = |age_ms, condition, action: fn(Option<Expiry>) -> ItemAction| {
+        let time = WallMs(160_000 + age_ms);
+        let now = LeaderTime {
+            cluster: time.into(),
+            step: ClockStep {
+                gain_ms: 60_000,
+                age_ms,
+            },
+            ..now()
+        };
+        let operation = ItemOperation {
+            condition: Some(condition),
+            ..act("lock", action(lease(time.0)))
+        };
+        let mut applier = Applier {
+            now,
+            limits: ShardLimits::default(),
+            time: 0,
+        };
+        let operations = [operation];
+        let applied = applier.apply(&partition("pk"), &operations, &olds, None);
+        applied.map(|(_, results)| results[0].existed)
+    };
+    let claim = |expiry| ItemAction::Set(Value::until(b"second"[..].into(), expiry));
+    let renew = ItemAction::Touch;
+
+    assert_eq!(
+        after(29_000, Condition::Absent, claim),
+        Err(WriteError::TimeUnknown)
+    );
+    assert_eq!(after(29_000, Condition::Matches(etag), renew), Ok(true));
+    let revival = after(29_000, Condition::Exists, renew).unwrap_err();
+    assert_eq!(reasons(revival), [FailureReason::Condition]);
+
+    assert_eq!(after(30_000, Condition::Absent, claim), Ok(false));
+    let late = after(30_000, Condition::Matches(etag), renew).unwrap_err();
+    assert_eq!(reasons(late), [FailureReason::Condition]);
 }

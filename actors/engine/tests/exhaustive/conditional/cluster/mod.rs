@@ -679,6 +679,7 @@ impl Cluster {
                 wall: NOW,
                 cluster: NOW.into(),
                 jobs: NOW,
+                step: troupe_base::cluster_time::ClockStep::default(),
             },
             event,
         );
