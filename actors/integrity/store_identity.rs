@@ -1,9 +1,9 @@
 //! Detects a node's first start on a copy of its store, by means of the file `store-identity` in
 //! `metadata_dir`.
 //!
-//! The copy may come from a harmless move or from a restore. Its only consequence is therefore that
-//! the node checks whether it has every revocation. The detection of rollbacks for subscribers does
-//! not depend on this file.
+//! The copy may come from a harmless move or from a restore. The node therefore checks whether it
+//! has every revocation, and catches up with its peers unless the original was stopped cleanly. The
+//! detection of rollbacks for subscribers does not depend on this file.
 //!
 //! ```text
 //! 1798761600123456789     the creation time of the directory `store` in nanoseconds, or else its inode
@@ -13,6 +13,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 use troupe_base::whole_file;
+pub use troupe_membership::incarnation::StoreOrigin;
 
 pub const FILE: &str = "store-identity";
 
@@ -22,19 +23,20 @@ pub fn has_store(metadata_dir: &Path) -> bool {
     identity(metadata_dir).is_some()
 }
 
-/// Returns whether the store was copied, that is, whether the identity of its directory differs
+/// Returns where the store came from. The store is a copy if the identity of its directory differs
 /// from the identity saved by the last [`record`].
 ///
-/// If `had_store` is false, this start has created the store. The function then saves its identity
-/// and returns `false`.
-pub fn is_copy(metadata_dir: &Path, had_store: bool) -> bool {
-    if !had_store {
-        record(metadata_dir);
-        return false;
-    }
-
+/// Must be called before the store is opened, because opening removes the evidence of a clean stop.
+/// If opening then creates the store, the caller must call [`record`].
+pub fn origin(metadata_dir: &Path) -> StoreOrigin {
     let saved = whole_file::read_text(&metadata_dir.join(FILE)).unwrap_or_default();
-    saved.trim().parse().ok() != identity(metadata_dir)
+    if identity(metadata_dir).is_none_or(|identity| saved.trim().parse() == Ok(identity)) {
+        StoreOrigin::Own
+    } else if troupe_store::integrity::was_closed_cleanly(metadata_dir) {
+        StoreOrigin::CleanCopy
+    } else {
+        StoreOrigin::CrashImage
+    }
 }
 
 /// Saves the identity of the current store directory, so that later starts do not treat it as a

@@ -81,7 +81,7 @@ use troupe_gateway::http::server;
 use troupe_gateway::http::server::{K2vParts, K2vServer, K2vStop};
 use troupe_gateway::metrics::{CallMetrics, Top};
 use troupe_gateway::watchdog::Beats;
-use troupe_integrity::store_identity;
+use troupe_integrity::store_identity::{self, StoreOrigin};
 use troupe_membership::About;
 use troupe_membership::incarnation::actor::OpenedIncarnation;
 use troupe_shard::ShardLimits;
@@ -153,6 +153,7 @@ struct Prerequisites<'c> {
     connection_limits: ConnectionLimits,
     /// Whether the store existed before this start.
     had_store: bool,
+    origin: StoreOrigin,
 }
 
 /// The threads on which the engine runs, in addition to the thread that starts the node.
@@ -185,6 +186,7 @@ impl Node {
 
         // Check this first, because opening creates the store if it is missing.
         let had_store = store_identity::has_store(dir);
+        let origin = store_identity::origin(dir);
         let store =
             opening::open_store(config, &certificates, connection_limits, &mut stop_signals);
         let store = Arc::new(store.await?);
@@ -198,6 +200,7 @@ impl Node {
             garage,
             connection_limits,
             had_store,
+            origin,
         };
         let damage = store.tree().damage();
         Node::start(config, build, prerequisites, store)
@@ -221,6 +224,7 @@ impl Node {
             garage,
             connection_limits,
             had_store,
+            origin,
         } = prerequisites;
         let dir = &config.metadata_dir;
         let id = identity.node;
@@ -235,6 +239,7 @@ impl Node {
             .into());
         }
         if !had_store {
+            store_identity::record(dir);
             known_peers::forget_ping_counts(dir).map_err(|source| NodeError::MetadataDir {
                 path: dir.clone(),
                 source,
@@ -259,10 +264,9 @@ impl Node {
         let watching = disk.watch(dir, &committer);
         let mut rpc = Rpc::bind(config, &identity, &committer.store, disk.clone())?;
 
-        let stores = engine_stores(dir, &committer, &rpc)?;
+        let stores = engine_stores(dir, origin, &committer, &rpc)?;
         let threads = EngineThreads::start(config, &beats)?;
         let clock = last_time::resumed_clock(dir);
-        let is_copy = store_identity::is_copy(dir, had_store);
         let settings = engine_settings(config, build, &identity, &threads, may_found_cluster);
         let configured = settings.first_parameters.clone();
         let (engine, services) =
@@ -280,7 +284,7 @@ impl Node {
         log_warnings(&control, &configured);
 
         let time_saver = TimeSaver::start(dir, clock);
-        if is_copy {
+        if origin != StoreOrigin::Own {
             engine.review_copy(dir.clone());
         }
 
@@ -676,13 +680,19 @@ impl EngineThreads {
 ///
 /// Opening the record saves that the node is verifying its data, so this must be called before any
 /// commit.
-fn engine_stores(dir: &Path, committer: &Committer, rpc: &Rpc) -> Result<EngineStores, NodeError> {
+fn engine_stores(
+    dir: &Path,
+    origin: StoreOrigin,
+    committer: &Committer,
+    rpc: &Rpc,
+) -> Result<EngineStores, NodeError> {
     let store = Arc::clone(&committer.store);
     let positions = Arc::new(move || Environment {
         id: store.environment_number(),
         sequence: store.last_commit().sequence,
     });
-    let incarnation = OpenedIncarnation::open(dir, positions(), rpc.boot(), rand::random())?;
+    let incarnation =
+        OpenedIncarnation::open(dir, positions(), origin, rpc.boot(), rand::random())?;
     Ok(EngineStores {
         store: Arc::clone(&committer.store) as _,
         committer: committer.handle.clone(),

@@ -3,7 +3,7 @@
 
 use super::core::{Effect, Event, IncarnationCore};
 use super::message::Message;
-use super::record::{DataState, IncarnationRecord, RecordError};
+use super::record::{DataState, IncarnationRecord, RecordError, StoreOrigin};
 use actix::prelude::*;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -80,6 +80,7 @@ impl OpenedIncarnation {
     pub fn open(
         home: &Path,
         store: Environment,
+        origin: StoreOrigin,
         boot: u64,
         fresh_id: u64,
     ) -> Result<OpenedIncarnation, IncarnationError> {
@@ -94,7 +95,7 @@ impl OpenedIncarnation {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(source) => return Err(IncarnationError::Io { path, source }),
         };
-        let core = IncarnationCore::new(kept, store, boot, fresh_id);
+        let core = IncarnationCore::new(kept, store, origin, boot, fresh_id);
         let file = WholeFile::new(home, FILE);
         file.save(core.state().encode())
             .map_err(|source| IncarnationError::Io { path, source })?;
@@ -104,7 +105,10 @@ impl OpenedIncarnation {
     /// Creates the incarnation state for the first start of a node with an in-memory store. Nothing
     /// is written to a file.
     pub fn in_memory(store: Environment, boot: u64, fresh_id: u64) -> OpenedIncarnation {
-        OpenedIncarnation::new(IncarnationCore::new(None, store, boot, fresh_id), None)
+        OpenedIncarnation::new(
+            IncarnationCore::new(None, store, StoreOrigin::Own, boot, fresh_id),
+            None,
+        )
     }
 
     fn new(core: IncarnationCore, file: Option<WholeFile>) -> OpenedIncarnation {

@@ -1,5 +1,5 @@
 use super::message::{CommitReport, IncarnationId, Message, QueryReply};
-use super::record::{DataLoss, DataState, IncarnationRecord, SavedState};
+use super::record::{DataLoss, DataState, IncarnationRecord, SavedState, StoreOrigin};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::NodeId;
@@ -82,6 +82,12 @@ pub(crate) struct IncarnationCore {
     /// The peers that have replied since this start. The value is whether the reply counts towards
     /// a majority, which it does not if the peer has lost its own records.
     answered: BTreeMap<NodeId, bool>,
+    /// Whether the store is an image that was taken while the node was running or after a crash.
+    /// Such an image may lack commits that were acknowledged but never reported.
+    is_crash_image: bool,
+    /// On a crash image, the peers whose records come from the image and have not been renewed by
+    /// a heartbeat.
+    inherited: BTreeSet<NodeId>,
     /// For each peer, the boot number for which the shards' write acknowledgements are known to be
     /// valid.
     boots: BTreeMap<NodeId, u64>,
@@ -126,9 +132,20 @@ impl IncarnationCore {
     pub(crate) fn new(
         kept: Option<IncarnationRecord>,
         store: Environment,
+        origin: StoreOrigin,
         boot: u64,
         fresh_id: u64,
     ) -> IncarnationCore {
+        // A clean stop during the verification of a crash image does not make the image complete.
+        let was_verifying = kept
+            .as_ref()
+            .is_some_and(|kept| matches!(kept.saved, SavedState::Verifying { .. }));
+        let is_crash_image = match origin {
+            StoreOrigin::Own => false,
+            StoreOrigin::CleanCopy => was_verifying,
+            StoreOrigin::CrashImage => true,
+        };
+
         let mut state = kept.map_or_else(
             || IncarnationRecord {
                 incarnation: IncarnationId {
@@ -147,7 +164,10 @@ impl IncarnationCore {
         state.started(boot);
 
         let is_recovery_pending = matches!(state.saved, SavedState::Lost(_));
+        let inherited = state.heard.keys().filter(|_| is_crash_image);
         IncarnationCore {
+            is_crash_image,
+            inherited: inherited.copied().collect(),
             boot,
             fresh_id: fresh_id.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1),
             state,
@@ -231,6 +251,7 @@ impl IncarnationCore {
             Event::Received { from, message } => match message {
                 Message::Query { report, starts } => {
                     self.record_start(from, &report, &starts);
+                    self.check_inherited(from, &report, &starts);
                     self.query_received(from, &report, &mut effects);
                 }
                 Message::Reply(answer) => self.reply_received(from, &answer, &mut effects),
@@ -327,6 +348,18 @@ impl IncarnationCore {
         }
     }
 
+    /// Stops withholding an inherited record of the peer `from` if the record proves that the peer
+    /// has lost data.
+    fn check_inherited(&mut self, from: NodeId, report: &CommitReport, starts: &[u64]) {
+        let proves_loss = |heard: &CommitReport| {
+            heard.contradicts(report.incarnation, report.store)
+                || !starts.is_empty() && !heard.is_continued_by(report, starts)
+        };
+        if self.state.heard.get(&from).is_some_and(proves_loss) {
+            self.inherited.remove(&from);
+        }
+    }
+
     fn query_received(&mut self, from: NodeId, report: &CommitReport, effects: &mut Vec<Effect>) {
         self.reported = None;
         let shares_shards = self.replicas.iter().any(|others| others.contains(&from));
@@ -348,6 +381,9 @@ impl IncarnationCore {
         // A report received since this node's own data loss is reliable, so a reply with such a
         // report counts. This lets two replicas verify each other.
         let is_lost = matches!(self.state.saved, SavedState::Lost(_)) && heard.is_none();
+        // Any record makes a peer on a crash image recover. If all nodes were restored from images,
+        // they would then wait for each other, although none of them has later commits.
+        let heard = heard.filter(|_| !self.inherited.contains(&to));
         effects.push(Effect::Send {
             to,
             message: Message::Reply(QueryReply { heard, is_lost }),
@@ -366,9 +402,12 @@ impl IncarnationCore {
     }
 
     /// Compares a peer's record of this node (`heard`) with this node's own state. If the record
-    /// proves data loss, enters the state `Lost` and returns `false`.
+    /// proves data loss, enters the state `Lost` and returns `false`. No record can show that a crash
+    /// image is complete, so a node that is verifying such an image then also enters `Lost`.
     fn compare(&mut self, heard: &CommitReport, effects: &mut Vec<Effect>) -> bool {
-        let agrees = heard.is_continued_by(&self.report(), &self.state.starts);
+        let may_be_incomplete = self.is_crash_image && self.data_state() == DataState::Verifying;
+        let agrees =
+            !may_be_incomplete && heard.is_continued_by(&self.report(), &self.state.starts);
         if !agrees {
             self.lose(heard, effects);
         }
@@ -381,6 +420,7 @@ impl IncarnationCore {
         report: CommitReport,
         effects: &mut Vec<Effect>,
     ) {
+        self.inherited.remove(&from);
         let known = self.state.heard.len();
         match self.state.heard.entry(from) {
             Entry::Occupied(heard) if *heard.get() == report => {}

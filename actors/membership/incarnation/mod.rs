@@ -18,6 +18,8 @@
 //!   its shards have recovered. Both states are persisted before the node acts on them.
 //! * **Data loss starts a new incarnation**, with a higher number. Before they reply, peers
 //!   invalidate the old incarnation's acknowledgements of writes that are still in flight.
+//! * **A crash image counts as a loss** as soon as any peer has a record of the node, because
+//!   reports lag behind acknowledgements.
 //! * **Every node replies in every state**, so that a cluster that restarts after a power failure
 //!   does not deadlock.
 //!
@@ -35,4 +37,4 @@ mod tests;
 
 pub use actor::{IncarnationHandle, IncarnationStatus, LocalShards};
 pub use message::{CommitReport, IncarnationId, Message, QueryReply};
-pub use record::{DataLoss, DataState, IncarnationRecord, RecordError, SavedState};
+pub use record::{DataLoss, DataState, IncarnationRecord, RecordError, SavedState, StoreOrigin};

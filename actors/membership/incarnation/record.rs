@@ -99,6 +99,18 @@ impl IncarnationRecord {
     }
 }
 
+/// Where the store with which a node starts came from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum StoreOrigin {
+    /// The store is new, or is the same directory as in the previous run.
+    Own,
+    /// The store is a copy that was made after a clean stop.
+    CleanCopy,
+    /// The store is a copy that was made while the node was running, or after a crash. The two
+    /// cannot be told apart, and the first may lack acknowledged writes.
+    CrashImage,
+}
+
 /// How a node lost data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum DataLoss {
@@ -113,8 +125,9 @@ pub enum DataLoss {
     },
     /// The store is new, but a peer has a record of this node.
     Wiped,
-    /// A peer has recorded a run of this node that is unknown to this disk. Either the disk is an
-    /// older image, or another process has run on a clone of the disk.
+    /// The disk is a [crash image](StoreOrigin::CrashImage), or a peer has recorded a run of this
+    /// node that is unknown to this disk. In the second case, either the disk is an older image, or
+    /// another process has run on a clone of the disk.
     Copied,
 }
 
@@ -128,7 +141,7 @@ impl fmt::Display for DataLoss {
                 )
             }
             DataLoss::Copied => f.write_str(
-                "the store lacks a whole run of this node: it is an older image, or another process ran on a copy of it",
+                "the store may lack writes of this node: it is an older image, or another process ran on a copy of it",
             ),
             DataLoss::Wiped => f.write_str("the store is new, and peers know of an earlier one of this node"),
         }

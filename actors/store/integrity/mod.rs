@@ -9,3 +9,9 @@
 
 pub mod lost_files;
 pub(crate) mod shutdown_marker;
+
+/// Returns whether the closed store in the node's directory `home`, or the store of which it is a
+/// copy, was last shut down cleanly.
+pub fn was_closed_cleanly(home: &std::path::Path) -> bool {
+    shutdown_marker::read(&crate::journalled::files_folder(home)).is_some()
+}

@@ -23,7 +23,7 @@ use troupe_control::layout::LayoutParameters;
 use troupe_engine::last_time::{TimeSaver, resumed_clock};
 use troupe_engine::{Engine, EngineSettings, EngineStores, EngineTransport};
 use troupe_in_memory_cluster::SlowDisk;
-use troupe_integrity::store_identity;
+use troupe_integrity::store_identity::{self, StoreOrigin};
 use troupe_membership::incarnation::actor::OpenedIncarnation;
 use troupe_membership::{About, MemberId};
 use troupe_shard::ShardLimits;
@@ -79,6 +79,11 @@ impl Node {
             disk.salvage(run);
         }
         let had_store = store_identity::has_store(disk.folder());
+        // A simulated disk has no clean-shutdown marker, and is copied only between two runs.
+        let origin = match store_identity::origin(disk.folder()) {
+            StoreOrigin::CrashImage => StoreOrigin::CleanCopy,
+            origin => origin,
+        };
         let store = match disk.open(Epoch(run.draw(u64::MAX)), run.plan.nodes == 1) {
             Ok(store) => store,
             // The opening itself has found the damage.
@@ -89,6 +94,9 @@ impl Node {
             }
         };
         run.stores.borrow_mut().insert(machine, Arc::clone(&store));
+        if !had_store {
+            store_identity::record(disk.folder());
+        }
 
         let has_exited = Arc::new(AtomicBool::new(false));
         let exit = Arc::clone(&has_exited);
@@ -111,7 +119,7 @@ impl Node {
             stop: Notify::new(),
             has_exited,
         });
-        actix_rt::spawn(Rc::clone(&node).serve(CommitterHandle::new(committer), had_store));
+        actix_rt::spawn(Rc::clone(&node).serve(CommitterHandle::new(committer), origin));
         actix_rt::spawn(Rc::clone(&node).keep_checkpointing());
         if run.plan.damages_rows() && machine == run.plan.unlucky {
             actix_rt::spawn(Rc::clone(&node).stop_after_damage(Arc::clone(disk.damage())));
@@ -128,10 +136,9 @@ impl Node {
         self.clients.take().iter().for_each(JoinHandle::abort);
     }
 
-    async fn serve(self: Rc<Node>, committer: CommitterHandle, had_store: bool) {
-        let stores = self.stores(committer);
+    async fn serve(self: Rc<Node>, committer: CommitterHandle, origin: StoreOrigin) {
+        let stores = self.stores(committer, origin);
         let clock = resumed_clock(&self.folder);
-        let is_copy = store_identity::is_copy(&self.folder, had_store);
         let settings = self.settings();
         let started = Engine::start(stores, self.links(), clock.clone(), settings).await;
         let Ok((engine, services)) = started.inspect_err(|error| self.run.note(error)) else {
@@ -139,7 +146,7 @@ impl Node {
         };
 
         let time_saver = TimeSaver::start(&self.folder, clock);
-        if is_copy {
+        if origin != StoreOrigin::Own {
             engine.review_copy(self.folder.clone());
         }
         let network = &self.run.network;
@@ -162,7 +169,7 @@ impl Node {
         self.has_exited.store(true, Ordering::Relaxed);
     }
 
-    fn stores(&self, committer: CommitterHandle) -> EngineStores {
+    fn stores(&self, committer: CommitterHandle, origin: StoreOrigin) -> EngineStores {
         let store = Arc::clone(&self.store);
         let positions = Arc::new(move || Environment {
             id: store.environment_number(),
@@ -171,6 +178,7 @@ impl Node {
         let incarnation = OpenedIncarnation::open(
             &self.folder,
             positions(),
+            origin,
             self.boot,
             self.run.draw(u64::MAX),
         );

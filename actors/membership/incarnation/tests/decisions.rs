@@ -1,7 +1,7 @@
 use crate::incarnation::core::{Effect, Event, IncarnationCore};
 use crate::incarnation::{
     CommitReport, DataLoss, DataState, IncarnationId, IncarnationRecord, Message, QueryReply,
-    SavedState,
+    SavedState, StoreOrigin,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::NodeId;
@@ -37,7 +37,7 @@ fn started(sequence: u64) -> IncarnationCore {
 }
 
 fn with(kept: Option<IncarnationRecord>, sequence: u64) -> IncarnationCore {
-    let mut core = IncarnationCore::new(kept, store(sequence), 2, 1);
+    let mut core = IncarnationCore::new(kept, store(sequence), StoreOrigin::Own, 2, 1);
     core.step(
         store(sequence),
         Event::Replicas(BTreeSet::from([BTreeSet::from([B, C])])),
@@ -210,7 +210,7 @@ fn commits_during_verification_do_not_hide_a_loss() {
 #[test]
 fn an_empty_disk_is_a_loss_only_if_peers_know_the_node() {
     let empty = || {
-        let mut core = IncarnationCore::new(None, store(0), 2, 1);
+        let mut core = IncarnationCore::new(None, store(0), StoreOrigin::Own, 2, 1);
         core.step(
             store(0),
             Event::Replicas(BTreeSet::from([BTreeSet::from([B, C])])),
@@ -229,7 +229,7 @@ fn an_empty_disk_is_a_loss_only_if_peers_know_the_node() {
 
 #[test]
 fn recovery_starts_over_whenever_the_node_learns_of_other_shards() {
-    let mut wiped = IncarnationCore::new(None, store(0), 2, 1);
+    let mut wiped = IncarnationCore::new(None, store(0), StoreOrigin::Own, 2, 1);
     wiped.step(store(0), answer(B, Some(report(INCARNATION, 50))));
     let replicas = || Event::Replicas(BTreeSet::from([BTreeSet::from([B, C])]));
     assert_eq!(wiped.step(store(0), Event::Saved), [Effect::Recover]);
@@ -248,7 +248,7 @@ fn recovery_starts_over_whenever_the_node_learns_of_other_shards() {
 /// Regression: the node stayed lost, and later marked the shards that it had gained as recovering.
 #[test]
 fn a_node_without_shards_ends_its_recovery_before_it_gains_shards() {
-    let mut wiped = IncarnationCore::new(None, store(0), 2, 1);
+    let mut wiped = IncarnationCore::new(None, store(0), StoreOrigin::Own, 2, 1);
     wiped.step(store(0), Event::LinkUp(B));
     wiped.step(store(0), answer(B, Some(report(INCARNATION, 50))));
     assert_eq!(wiped.step(store(0), Event::Saved), [Effect::Recover]);
@@ -263,14 +263,14 @@ fn a_node_without_shards_ends_its_recovery_before_it_gains_shards() {
 
 #[test]
 fn a_node_that_holds_its_shards_alone_is_intact_at_once() {
-    let mut core = IncarnationCore::new(None, store(9), 1, 1);
+    let mut core = IncarnationCore::new(None, store(9), StoreOrigin::Own, 1, 1);
     core.step(store(9), Event::Replicas(BTreeSet::from([BTreeSet::new()])));
     assert_eq!(core.data_state(), DataState::Intact);
 }
 
 #[test]
 fn a_node_without_shards_keeps_its_replies_until_it_gets_shards() {
-    let mut core = IncarnationCore::new(None, store(0), 1, 1);
+    let mut core = IncarnationCore::new(None, store(0), StoreOrigin::Own, 1, 1);
     core.step(store(0), Event::LinkUp(B));
     core.step(store(0), answer(B, None));
     assert_eq!(core.data_state(), DataState::Verifying);
@@ -483,7 +483,7 @@ fn an_image_from_before_a_run_is_noticed_however_short_the_run_was() {
         },
     );
     let mut run = |kept, boot| {
-        let mut node = IncarnationCore::new(Some(kept), store(10), boot, 1);
+        let mut node = IncarnationCore::new(Some(kept), store(10), StoreOrigin::Own, boot, 1);
         node.step(
             store(10),
             Event::Replicas(BTreeSet::from([BTreeSet::from([C])])),
@@ -519,7 +519,7 @@ fn an_image_from_before_a_run_is_noticed_however_short_the_run_was() {
 fn old_boots_are_not_mistaken_for_those_of_a_copy() {
     let mut kept = started(10).state().clone();
     for boot in 3..1_000 {
-        kept = IncarnationCore::new(Some(kept), store(10), boot, 1)
+        kept = IncarnationCore::new(Some(kept), store(10), StoreOrigin::Own, boot, 1)
             .state()
             .clone();
     }
@@ -595,7 +595,13 @@ fn recovery_does_not_begin_before_the_loss_is_saved() {
 #[test]
 fn a_store_that_is_replaced_during_verification_counts_as_wiped() {
     let kept = started(10).state().clone();
-    let core = IncarnationCore::new(Some(kept), Environment { id: 6, sequence: 3 }, 3, 1);
+    let core = IncarnationCore::new(
+        Some(kept),
+        Environment { id: 6, sequence: 3 },
+        StoreOrigin::Own,
+        3,
+        1,
+    );
     let since = Environment { id: 6, sequence: 0 };
     assert_eq!(
         core.state().saved,
@@ -657,4 +663,52 @@ fn a_report_is_sent_three_times_after_any_news_and_then_twice_a_minute() {
         core.step(store(11), news.clone());
         assert_eq!(sent_at(&mut core, 11), [0, 1, 2, 30], "{news:?}");
     }
+}
+
+/// A node that starts at commit 10 on a store of this origin, with a record of B's commit 10.
+fn started_on(origin: StoreOrigin) -> IncarnationCore {
+    let kept = IncarnationRecord {
+        incarnation: INCARNATION,
+        saved: SavedState::Intact { store: store(1) },
+        starts: vec![1],
+        heard: BTreeMap::from([(B, report(INCARNATION, 10))]),
+    };
+    let mut core = IncarnationCore::new(Some(kept), store(10), origin, 2, 1);
+    let replicas = BTreeSet::from([BTreeSet::from([B, C])]);
+    core.step(store(10), Event::Replicas(replicas));
+    core
+}
+
+#[test]
+fn a_crash_image_recovers_although_it_has_every_reported_commit_and_a_clean_copy_does_not() {
+    let verified = |origin| {
+        let mut core = started_on(origin);
+        core.step(store(10), answer(B, Some(report(INCARNATION, 10))));
+        core.step(store(10), answer(C, None));
+        core.data_state()
+    };
+    assert_eq!(
+        verified(StoreOrigin::CrashImage),
+        DataState::Lost(DataLoss::Copied)
+    );
+    assert_eq!(verified(StoreOrigin::CleanCopy), DataState::Intact);
+}
+
+#[test]
+fn a_crash_image_replies_with_an_inherited_record_only_to_prove_a_loss() {
+    let reply_to = |sequence| {
+        let mut core = started_on(StoreOrigin::CrashImage);
+        let message = query(report(INCARNATION, sequence));
+        match &core.step(store(10), Event::Received { from: B, message })[..] {
+            [
+                Effect::Send {
+                    message: Message::Reply(reply),
+                    ..
+                },
+            ] => reply.heard.clone(),
+            effects => panic!("{effects:?}"),
+        }
+    };
+    assert_eq!(reply_to(10), None);
+    assert_eq!(reply_to(9), Some(report(INCARNATION, 10)));
 }

@@ -1,3 +1,4 @@
+use crate::incarnation::StoreOrigin;
 use crate::incarnation::actor::{IncarnationParts, OpenedIncarnation};
 use crate::incarnation::{DataLoss, DataState, IncarnationHandle, LocalShards, Message};
 use bytes::Bytes;
@@ -73,7 +74,7 @@ async fn start(network: &MemoryNetwork, home: &Path, id: NodeId, boot: u64, sequ
         id: 1,
         sequence: status.load(Ordering::SeqCst),
     };
-    let opened = OpenedIncarnation::open(home, store(), boot, boot).unwrap();
+    let opened = OpenedIncarnation::open(home, store(), StoreOrigin::Own, boot, boot).unwrap();
     let shards = Arc::new(Shards::default());
     let parts = IncarnationParts {
         peers: network.node(id),
@@ -142,8 +143,14 @@ async fn an_older_image_of_a_running_node_is_detected_and_recovers() {
 async fn a_damaged_file_keeps_a_node_from_starting() {
     let home = tempfile::tempdir().unwrap();
     std::fs::write(home.path().join("incarnation"), b"TRPI").unwrap();
-    let refused =
-        OpenedIncarnation::open(home.path(), Environment { id: 1, sequence: 0 }, 1, 1).unwrap_err();
+    let refused = OpenedIncarnation::open(
+        home.path(),
+        Environment { id: 1, sequence: 0 },
+        StoreOrigin::Own,
+        1,
+        1,
+    )
+    .unwrap_err();
     assert!(
         refused
             .to_string()

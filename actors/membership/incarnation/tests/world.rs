@@ -3,7 +3,9 @@
 
 use super::chance::Chance;
 use crate::incarnation::core::{Effect, Event, IncarnationCore};
-use crate::incarnation::{CommitReport, DataState, IncarnationRecord, Message};
+use crate::incarnation::{
+    CommitReport, DataState, IncarnationRecord, Message, SavedState, StoreOrigin,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::NodeId;
 use troupe_transport::Environment;
@@ -21,6 +23,10 @@ struct Node {
     core: Option<IncarnationCore>,
     disk: Disk,
     images: Vec<Disk>,
+    /// A copied store is recognised at each start until it has been verified.
+    origin: StoreOrigin,
+    /// Whether the running process began on a crash image.
+    runs_on_image: bool,
     boot: u64,
     /// Uncommitted values, each with the node to acknowledge it to.
     pending: Vec<(u64, usize)>,
@@ -91,6 +97,8 @@ impl World {
                 core: None,
                 disk,
                 images: Vec::new(),
+                origin: StoreOrigin::Own,
+                runs_on_image: false,
                 boot: 0,
                 pending: Vec::new(),
                 open: BTreeMap::new(),
@@ -228,9 +236,11 @@ impl World {
         let core = IncarnationCore::new(
             self.nodes[node].disk.file.clone(),
             self.store(node),
+            self.nodes[node].origin,
             boot,
             fresh,
         );
+        self.nodes[node].runs_on_image = self.nodes[node].origin == StoreOrigin::CrashImage;
         self.nodes[node].disk.file = Some(core.state().clone());
         self.log(format!("node {node} starts: {:?}", core.state().saved));
         self.nodes[node].core = Some(core);
@@ -260,7 +270,7 @@ impl World {
     }
 
     /// Rolls a disk back or wipes it, but only if every majority of peers includes one that
-    /// recorded a later commit.
+    /// recorded a later commit. For a recognised crash image, any record is enough.
     fn lose_disk(&mut self, node: usize) {
         if self.is_up(node) || self.nodes.iter().any(|other| other.lacks_data) {
             return;
@@ -311,13 +321,19 @@ impl World {
             id: image.environment,
             sequence: image.sequence,
         };
+        let is_recognised = pick == 3 && image.file.is_some();
         let has_recorded = |peer: &usize| {
             let file = self.nodes[*peer].disk.file.as_ref();
             let heard = file.and_then(|file| file.heard.get(&id(node)));
             let is_of_a_copy = |heard: &CommitReport| {
                 heard.incarnation == incarnation && !starts.contains(&heard.boot)
             };
-            heard.is_some_and(|heard| heard.contradicts(incarnation, store) || is_of_a_copy(heard))
+            let is_witness = is_recognised && !self.nodes[*peer].runs_on_image;
+            heard.is_some_and(|heard| {
+                is_witness && heard.incarnation == incarnation
+                    || heard.contradicts(incarnation, store)
+                    || is_of_a_copy(heard)
+            })
         };
         let witnesses = (0..self.nodes.len()).filter(has_recorded).count();
         let had_everything = image.values.is_superset(&self.nodes[node].disk.values)
@@ -334,6 +350,9 @@ impl World {
         let state = &mut self.nodes[node];
         state.disk = image;
         state.lacks_data = true;
+        if is_recognised {
+            state.origin = StoreOrigin::CrashImage;
+        }
         state.images.clear();
     }
 
@@ -448,6 +467,9 @@ impl World {
             Envelope::Ack(value) => self.acknowledge(to, value, from),
             Envelope::AcksInvalidated(peer) => self.give(to, Event::AcksInvalidated(id(peer))),
             Envelope::Saved(state) => {
+                if !matches!(state.saved, SavedState::Verifying { .. }) {
+                    self.nodes[to].origin = StoreOrigin::Own;
+                }
                 self.nodes[to].disk.file = Some(state);
                 self.give(to, Event::Saved);
             }
