@@ -13,6 +13,7 @@ mod replicas;
 mod revocation_cache;
 mod revocations;
 mod service;
+mod subscribers;
 mod totals;
 
 pub use issuer_clocks::ISSUED_AHEAD_STEP_MS;

@@ -3,16 +3,14 @@
 
 use crate::peer_reads::{PeerReads, item_key, malformed};
 use crate::revocation_cache::RevocationCache;
+use crate::subscribers::{LinkEpoch, RemotePoll, Subscribers};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, OptionFuture};
-use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::AbortHandle;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, ShardIndex, SortKey};
 use troupe_base::limits::SIGNAL_RETRY_MS;
-use troupe_base::lock;
 use troupe_base::tenant::cpu::time_sliced;
 use troupe_causality::SeenMarker;
 use troupe_control::layout::LayoutLag;
@@ -46,8 +44,7 @@ struct Inner {
     router: Arc<Router>,
     transactions: Arc<Transactions>,
     revocations: Arc<RevocationCache>,
-    /// The tasks that notify other nodes of commits, by subscribing node and subscription number.
-    subscribers: Mutex<BTreeMap<(NodeId, u64), AbortHandle>>,
+    subscribers: Subscribers,
 }
 
 impl ReplicaService {
@@ -61,7 +58,7 @@ impl ReplicaService {
                 router,
                 transactions,
                 revocations,
-                subscribers: Mutex::default(),
+                subscribers: Subscribers::default(),
             }),
         }
     }
@@ -70,7 +67,8 @@ impl ReplicaService {
 impl PeerService for ReplicaService {
     fn serve(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         let inner = Arc::clone(&self.inner);
-        Box::pin(async move { inner.answer(from, &body).await.map(Bytes::from) })
+        let epoch = inner.subscribers.link_epoch();
+        Box::pin(async move { inner.answer(from, epoch, &body).await.map(Bytes::from) })
     }
 
     fn on_tell(&self, from: NodeId, body: Bytes) {
@@ -81,11 +79,7 @@ impl PeerService for ReplicaService {
                     .subscriptions()
                     .signalled(from, poll, hash.map(|hash| hash.0));
             }
-            Ok(Message::Unsubscribe { poll }) => {
-                if let Some(task) = self.inner.subscribers().remove(&(from, poll)) {
-                    task.abort();
-                }
-            }
+            Ok(Message::Unsubscribe { poll }) => self.inner.subscribers.remove(from, poll),
             Ok(Message::Cancel { call }) => self.inner.router.calls().cancel(from, call),
             Ok(Message::EarlyResults { proposal, results }) => {
                 let calls = &self.inner.transactions.forwarded;
@@ -107,15 +101,18 @@ impl PeerService for ReplicaService {
         if !is_up {
             self.inner.router.subscriptions().link_lost(peer);
             self.inner.router.calls().link_lost(peer);
-            let mut subscribers = self.inner.subscribers();
-            let of_peer = subscribers.extract_if((peer, 0)..=(peer, u64::MAX), |_, _| true);
-            of_peer.for_each(|(_, task)| task.abort());
+            self.inner.subscribers.link_lost(peer);
         }
     }
 }
 
 impl Inner {
-    async fn answer(&self, from: NodeId, body: &[u8]) -> Result<Vec<u8>, Refusal> {
+    async fn answer(
+        &self,
+        from: NodeId,
+        epoch: LinkEpoch,
+        body: &[u8],
+    ) -> Result<Vec<u8>, Refusal> {
         let message = Message::decode(body).map_err(|error| malformed(from, error))?;
 
         match message {
@@ -179,7 +176,16 @@ impl Inner {
             )),
 
             Message::Subscribe { poll, watched } => {
-                let answer = self.subscribe(from, poll, watched).await;
+                let answer = self
+                    .subscribe(
+                        RemotePoll {
+                            node: from,
+                            poll,
+                            epoch,
+                        },
+                        watched,
+                    )
+                    .await;
                 answer.map_err(|error| malformed(from, error))
             }
             Message::Changes {
@@ -422,57 +428,46 @@ impl Inner {
 
     async fn subscribe(
         &self,
-        from: NodeId,
-        poll: u64,
+        remote: RemotePoll,
         watched: WireWatched<'_>,
     ) -> Result<Vec<u8>, MessageError> {
         let answer = match watched {
-            WireWatched::Bucket { bucket } => self.subscribe_to_bucket(from, poll, bucket),
+            WireWatched::Bucket { bucket } => self.subscribe_to_bucket(remote, bucket),
             WireWatched::Item { .. } | WireWatched::Range { .. } => {
-                self.subscribe_at_shard(from, poll, watched.open()?).await
+                self.subscribe_at_shard(remote, watched.open()?).await
             }
         };
         Ok(answer.encode())
     }
 
-    /// Subscribes the node `from` to this node's change log for `bucket`.
+    /// Subscribes another node to this node's change log for `bucket`.
     ///
     /// The subscription always counts towards a quorum, even if a local replica has lost earlier
     /// data, because a change log contains every commit since the log was created.
-    fn subscribe_to_bucket(&self, from: NodeId, poll: u64, bucket: BucketId) -> SubscribeAnswer {
+    fn subscribe_to_bucket(&self, remote: RemotePoll, bucket: BucketId) -> SubscribeAnswer {
         let router = Arc::clone(&self.router);
         let appended = subscribe_to_log(&self.router, bucket);
-        self.keep_signalling(from, poll, async move {
+        self.keep_signalling(remote, async move {
             loop {
                 appended.notified().await;
-                signal(&router, from, poll, None).await;
+                signal(&router, remote.node, remote.poll, None).await;
             }
         });
         SubscribeAnswer::Subscribed { may_vote: true }
     }
 
-    /// Spawns `signals`, the task that notifies the node `to` of commits, and keeps it running
-    /// until subscription `poll` ends. Aborts any earlier task for the same subscription.
+    /// Spawns `signals`, the task that notifies `remote` of commits, and keeps it running until the
+    /// subscription ends.
     fn keep_signalling(
         &self,
-        to: NodeId,
-        poll: u64,
+        remote: RemotePoll,
         signals: impl Future<Output = ()> + Send + 'static,
     ) {
-        let earlier = self
-            .subscribers()
-            .insert((to, poll), self.router.spawn(signals).abort_handle());
-        if let Some(earlier) = earlier {
-            earlier.abort();
-        }
+        let task = self.router.spawn(signals).abort_handle();
+        self.subscribers.insert(remote, task);
     }
 
-    async fn subscribe_at_shard(
-        &self,
-        from: NodeId,
-        poll: u64,
-        watched: Watched,
-    ) -> SubscribeAnswer {
+    async fn subscribe_at_shard(&self, remote: RemotePoll, watched: Watched) -> SubscribeAnswer {
         let shards = self.router.shards();
         let shard = watched.shard();
         let item = match &watched {
@@ -483,10 +478,10 @@ impl Inner {
         match shards.subscribe(watched).await {
             Ok(subscription) => {
                 let router = Arc::clone(&self.router);
-                self.keep_signalling(from, poll, async move {
+                self.keep_signalling(remote, async move {
                     loop {
                         subscription.changed().await;
-                        signal(&router, from, poll, item.as_ref()).await;
+                        signal(&router, remote.node, remote.poll, item.as_ref()).await;
                     }
                 });
                 SubscribeAnswer::Subscribed {
@@ -498,10 +493,6 @@ impl Inner {
                 SubscribeAnswer::Stopping
             }
         }
-    }
-
-    fn subscribers(&self) -> MutexGuard<'_, BTreeMap<(NodeId, u64), AbortHandle>> {
-        lock(&self.subscribers)
     }
 }
 
