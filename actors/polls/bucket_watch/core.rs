@@ -237,7 +237,13 @@ impl WatchTable {
             return WatchPlan::Unavailable;
         };
 
-        if !covers(&|head| watcher.cursors.contains_key(&head.log)) {
+        // An unreachable node may own any unknown log, so no cursor is known to be obsolete then.
+        if heads.len() == self.sources.len() {
+            watcher.forget_ended(&known);
+        }
+        let unknown = watcher.logs().filter(|log| !known.contains_key(log));
+        let has_too_many = unknown.count() > self.sources.len();
+        if has_too_many || !covers(&|head| watcher.cursors.contains_key(&head.log)) {
             watcher.cursors = heads
                 .values()
                 .map(|head| (head.log, Cursor::at(head.offset)))
@@ -247,7 +253,7 @@ impl WatchTable {
             watcher.is_caught_up = false;
             return WatchPlan::Reset;
         }
-        watcher.forget_ended(&known, self.sources.len() - heads.len());
+        watcher.joining.retain(|log, _| known.contains_key(log));
 
         // Leave out the logs of failed replicas if the other logs are enough. Otherwise a replica
         // that serves no reads would block the watcher forever.
@@ -440,15 +446,15 @@ impl Watcher {
         }
     }
 
-    /// Removes the cursors in logs that no longer exist, that is, logs that are not in `known`.
-    ///
-    /// Keeps up to `unreachable` cursors in unknown logs. Each unreachable node may own such a log,
-    /// and the client needs that cursor if it resumes on another node.
-    fn forget_ended(&mut self, known: &BTreeMap<LogId, LogPosition>, unreachable: usize) {
-        let mut unknown = 0..unreachable;
-        self.cursors
-            .retain(|log, _| known.contains_key(log) || unknown.next().is_some());
-        self.joining.retain(|log, _| known.contains_key(log));
+    /// Returns the logs in which the watcher has a usable or a stuck cursor.
+    fn logs(&self) -> impl Iterator<Item = &LogId> {
+        self.cursors.keys().chain(self.stuck.keys())
+    }
+
+    /// Removes the cursors in logs that no longer exist. `known` must have the current log of every
+    /// node.
+    fn forget_ended(&mut self, known: &BTreeMap<LogId, LogPosition>) {
+        self.cursors.retain(|log, _| known.contains_key(log));
         self.stuck.retain(|log, _| known.contains_key(log));
     }
 

@@ -184,9 +184,23 @@ fn a_cursor_at_a_node_that_cannot_be_reached_is_kept_until_that_node_shows_anoth
     table.unreachable(node(3));
     let id = table.add(String::new(), &[at(1, 10), at(2, 10), at(30, 6), at(40, 7)]);
     read(&mut table, id);
-    assert_eq!(table.positions(id), [at(1, 10), at(2, 10), at(30, 6)]);
+    assert_eq!(
+        table.positions(id),
+        [at(1, 10), at(2, 10), at(30, 6), at(40, 7)],
+        "either of the unknown logs may be that node's"
+    );
     table.advance_head(node(3), &gap(at(50, 0)));
     read(&mut table, id);
+    assert_eq!(table.positions(id), [at(1, 10), at(2, 10)]);
+}
+
+#[test]
+fn a_watcher_with_more_unknown_logs_than_nodes_starts_over_instead_of_dropping_one() {
+    let mut table = table();
+    table.unreachable(node(3));
+    let logs = [1, 2, 30, 40, 50, 60].map(|log| at(log, 10));
+    let id = table.add(String::new(), &logs);
+    assert_eq!(table.plan(id), WatchPlan::Reset);
     assert_eq!(table.positions(id), [at(1, 10), at(2, 10)]);
 }
 
