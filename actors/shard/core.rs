@@ -596,11 +596,11 @@ impl ShardCore {
             staged.chooses_proposal = reply == RegisterReply::Finished;
         }
 
-        debug_assert!(
+        assert!(
             staged.needs_committer() || staged.after >= self.acceptor.pending_batch(),
             "a reply waits for the register that it builds on"
         );
-        debug_assert!(
+        assert!(
             staged.needs_committer() || staged.after.is_some() || self.acceptor.is_promise_stored(),
             "only a durable promise is answered at once"
         );
@@ -1284,11 +1284,11 @@ impl ShardCore {
             self.retire_writer();
         }
 
-        debug_assert!(
+        assert!(
             batch.fence < self.fence,
             "no new batch builds on a refused one"
         );
-        debug_assert!(
+        assert!(
             !batch.has_sent_dots_of(self.dots.writer()),
             "a writer id ends once only peers may have one of its dots"
         );
@@ -1342,7 +1342,7 @@ impl ShardCore {
         if let Some(result) = result
             && let Some(request) = batch.request.take()
         {
-            debug_assert!(
+            assert!(
                 result.is_err() || batch.quorum.is_own_durable(),
                 "an acknowledged write is durable at its coordinator"
             );

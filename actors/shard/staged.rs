@@ -96,7 +96,7 @@ impl Staged {
             self.batch.dots.is_sorted_by_key(|(dot, _)| dot.time),
             "changes are in the order of minting"
         );
-        debug_assert!(
+        assert!(
             self.needs_committer() || self.batch.dots.is_empty(),
             "every change goes to the committer"
         );
@@ -110,7 +110,7 @@ impl Staged {
             self.batch.dots.len() >= self.item_count(),
             "every changed item has a sequence number"
         );
-        debug_assert!(
+        assert!(
             !self.chooses_proposal || !self.batch.quorum.has_peers(),
             "a proposal that is not chosen yet reaches no peer"
         );

@@ -201,10 +201,10 @@ impl<B> CommitterCore<B> {
         candidates: Vec<Batch<B>>,
         effects: &mut Vec<Effect<B>>,
     ) {
-        debug_assert!(!self.is_committing, "one group commits at a time");
+        assert!(!self.is_committing, "one group commits at a time");
         let group = self.admit(now_ms, candidates);
         if !group.is_empty() {
-            debug_assert!(
+            assert!(
                 !matches!(self.condition, StoreHealth::Broken(_)),
                 "a broken store is not written"
             );
