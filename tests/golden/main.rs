@@ -10,6 +10,7 @@
 //! | `messages.jsonl` | a sample of each variant of each message between nodes | [`messages`] |
 //! | `names.txt` | the public names | [`names`] |
 
+mod client_names;
 mod messages;
 mod migration;
 mod names;
@@ -51,14 +52,7 @@ fn write(version: &str) {
 
     let (archive, answers) = record::files_and_answers();
     save("files.tar.zst", archive);
-    save(
-        "answers.json",
-        format!(
-            "{answers:#}
-"
-        )
-        .into_bytes(),
-    );
+    save("answers.json", format!("{answers:#}\n").into_bytes());
     save("messages.jsonl", lines(messages::samples()));
     save("names.txt", lines(names::all()));
 }

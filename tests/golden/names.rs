@@ -1,7 +1,7 @@
-//! Collects the public names from the binaries, and from the API descriptions that other tests
-//! compare with the code.
+//! Collects the public names from the binaries, from the clients, and from the API descriptions
+//! that other tests compare with the code.
 
-use crate::{in_repository, read, text, versions};
+use crate::{client_names, folders_with, in_repository, read, text};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use troupe_harness::{Node, binary, run, unconfigured};
@@ -30,7 +30,7 @@ const JSON_COMMANDS: &[&str] = &[
 ];
 
 pub(crate) fn all() -> Names {
-    let mut names = Names::new();
+    let mut names = client_names::all(&in_repository(""));
     let node = Node::dev();
     add_api("k2v", "docs/k2v-openapi.json", &mut names);
     add_api("admin", "docs/openapi.json", &mut names);
@@ -232,19 +232,56 @@ fn add_tables(page: &str, columns: &[usize], names: &mut Names) {
     }
 }
 
+/// Returns the recorded names that are not in `current`, unless `changelog` quotes their removed
+/// words. These are the first word at which no current name begins alike, and each word that no
+/// current name has.
+fn unexplained<'a>(recorded: &'a str, current: &Names, changelog: &str) -> Vec<&'a str> {
+    let spans = changelog.split('`').skip(1).step_by(2);
+    let quoted: BTreeSet<&str> = spans.flat_map(words).collect();
+    let paths: Vec<Vec<&str>> = current.iter().map(|name| words(name)).collect();
+    let known: BTreeSet<&str> = paths.iter().flatten().copied().collect();
+
+    let is_explained = |name: &str| {
+        let path = words(name);
+        let is_kept = |end: usize| paths.iter().any(|other| other.starts_with(&path[..=end]));
+        let first = (0..path.len()).find(|&end| !is_kept(end));
+        let first = path[first.unwrap_or(path.len() - 1)];
+        let mut unknown = path.iter().filter(|word| !known.contains(*word));
+        quoted.contains(first) && unknown.all(|word| quoted.contains(word))
+    };
+    let lost = recorded.lines().filter(|name| !current.contains(*name));
+    lost.filter(|name| !is_explained(name)).collect()
+}
+
+fn words(text: &str) -> Vec<&str> {
+    let parts = text.split(|c: char| !c.is_alphanumeric() && !"_-".contains(c));
+    parts.filter(|word| !word.is_empty()).collect()
+}
+
 #[test]
-fn no_public_name_disappears() {
+fn no_public_name_disappears_without_a_line_in_the_changelog() {
     let names = all();
-    for file in versions().iter().map(|folder| folder.join("names.txt")) {
-        let recorded = read(&file);
-        let lost: Vec<&str> = recorded
-            .lines()
-            .filter(|name| !names.contains(*name))
-            .collect();
+    let changelog = read(&in_repository("CHANGELOG.md"));
+    for folder in folders_with("names.txt") {
+        let heading = format!("## [{}]", folder.file_name().unwrap().display());
+        let later_releases = changelog.split(&heading).next().unwrap();
+        let recorded = read(&folder.join("names.txt"));
+        let lost = unexplained(&recorded, &names, later_releases);
         assert!(
             lost.is_empty(),
-            "{} has {lost:#?}: see docs/reference/compatibility.md",
-            file.display()
+            "{} has {lost:#?}: restore these names, or give the upgrade step in CHANGELOG.md",
+            folder.display()
         );
     }
+}
+
+#[test]
+fn a_changelog_must_quote_the_removed_word() {
+    let current = Names::from(["json .errors", "metric errors", "top user"].map(String::from));
+    let recorded = "json .errors\njson .faults\ntop errors";
+    let lost = |changelog| unexplained(recorded, &current, changelog);
+
+    assert_eq!(lost("faults, `json`"), ["json .faults", "top errors"]);
+    assert_eq!(lost("`.faults`"), ["top errors"]);
+    assert!(lost("`faults` and `top errors`").is_empty());
 }
