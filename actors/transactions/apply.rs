@@ -106,11 +106,11 @@ impl Applier {
 
         // After a step of the clock, a lock can look free while its holder still counts on it.
         let takes_running_lease = |operation: &ItemOperation| {
-            operation.condition == Some(Condition::Absent)
-                && operation.expiry().is_some()
-                && !self.leased(old(&operation.sort_key)).is_tombstone()
+            let leased = || self.leased(old(&operation.sort_key)).etag();
+            let fails = |condition: Condition| !condition.holds(leased());
+            operation.expiry().is_some() && operation.condition.is_some_and(fails)
         };
-        if operations.iter().any(takes_running_lease) {
+        if self.now.step.gain_ms > 0 && operations.iter().any(takes_running_lease) {
             return Err(WriteError::TimeUnknown);
         }
 

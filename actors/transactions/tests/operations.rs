@@ -180,6 +180,11 @@ fn after_a_step_of_the_clock_only_the_holder_can_write_a_lock_until_its_lease_en
         Err(WriteError::TimeUnknown)
     );
     assert_eq!(after(29_000, Condition::Matches(etag), renew), Ok(true));
+    let as_absent = Condition::Matches(troupe_causality::Item::empty().etag());
+    assert_eq!(
+        after(29_000, as_absent, claim),
+        Err(WriteError::TimeUnknown)
+    );
     let revival = after(29_000, Condition::Exists, renew).unwrap_err();
     assert_eq!(reasons(revival), [FailureReason::Condition]);
 
