@@ -2,7 +2,7 @@
 //!
 //! | version | release | what it means |
 //! |---|---|---|
-//! | 11 | commit 16fa0415 | A store without page checksums. It is migrated to version 12 when it is opened. |
+//! | 11 | commit 16fa0415 | A store without page checksums. It is migrated to version 13 when it is opened. |
 //! | 12 | 0.1.0 | The oldest formats of frames, messages, the store, its checksums and journal, control rows, tokens and backups that this build writes. |
 //! | 13 | 0.2.0 | The formats that are checked against [`FormatVersion::V0_2`]. |
 //!
