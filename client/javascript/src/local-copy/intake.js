@@ -12,7 +12,8 @@ import { KeyRange } from './key-range.js'
 import { STEP_MAX } from './limits.js'
 import { Merges } from './merges.js'
 import { advance, newPosition, see } from './position.js'
-import { accountFor, receiptOf, RECEIPTS } from './receipt.js'
+import { accountFor, receiptOf } from './receipt.js'
+import { RECEIPTS } from '../receipts.js'
 import { ABSENT, etagOf, remoteItemOf, same } from './record.js'
 
 export class Intake {

@@ -14,11 +14,9 @@
 
 import { isPair } from '../arguments.js'
 import { jsonBytes, randomName, toBase64 } from '../encoding.js'
+import { RECEIPTS } from '../receipts.js'
 import { RECEIPT_BLOCK_BYTES, RECEIPT_MAX } from './limits.js'
 import { same } from './record.js'
-
-/** The prefix of the sort keys of receipts, the items in which devices record their last batch. */
-export const RECEIPTS = '~copy/'
 
 const EMPTY = {
   batch: '',

@@ -4,7 +4,8 @@ import { identified, READ } from '../call.js'
 import { refusedFor } from '../errors.js'
 import { Partition } from '../partition.js'
 import { Item } from '../values.js'
-import { receiptOf, RECEIPTS } from './receipt.js'
+import { receiptOf } from './receipt.js'
+import { RECEIPTS } from '../receipts.js'
 
 /**
  * Sends a batch of writes, and returns the history stamp of the response. Does not retry after an

@@ -21,9 +21,9 @@ from .._blocking import Partition
 from .._errors import Conflict, InvalidRequest
 from .._items import Content, Value, encode_text
 from .._partition import BasePartition
+from .._receipts import RECEIPTS
 from . import groups, history, remote, stored
 from .disk import Disk
-from .receipt import RECEIPTS
 from .receiver import Merge, merger
 from .record import Edit, Read, Record, Values, values_of
 from .seen import Seen

@@ -12,10 +12,8 @@ from typing import Self
 from .. import _limits as limits
 from .. import _wire as wire
 from .._items import Item
+from .._receipts import RECEIPTS
 from .record import Edit, Record, RemoteItem
-
-RECEIPTS = "~copy/"
-"""The sort key prefix of receipts, the bookkeeping items in which each device records its last batch."""
 
 
 @dataclass(frozen=True)

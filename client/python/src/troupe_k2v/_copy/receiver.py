@@ -15,10 +15,11 @@ from .._arguments import Delete
 from .._calls import backoff
 from .._errors import Denied, InvalidRequest, K2VError, Unavailable
 from .._items import Change, Content, CursorMoved, Item, ItemChanged, Prune, Ready, Reset, Value
+from .._receipts import RECEIPTS
 from . import batches, history, remote, shared_stream
 from .merge_base import MergeBase, UnknownBase
 from .position import Position
-from .receipt import RECEIPTS, Receipt
+from .receipt import Receipt
 from .record import ABSENT, MergeValues, Record, RemoteItem, Values, etag_of, values_of
 from .session import Session
 from .status import SyncProgress

@@ -15,8 +15,9 @@ from .._effects import Steps, Stream
 from .._errors import K2VError, PreconditionFailed
 from .._items import Change, Item, Reset, Write
 from .._partition import BasePartition
+from .._receipts import RECEIPTS
 from .._watch import follow
-from .receipt import RECEIPTS, Receipt
+from .receipt import Receipt
 from .record import ItemWrite
 
 STAMP = "x-troupe-stamp"
