@@ -182,7 +182,7 @@ async fn restore(
     let mut text = text::planned(plan, &options, args.dry_run);
     match restore.check_mode() {
         Err(error) if args.dry_run => {
-            text += &format!("\nWithout --dry-run, this is refused: {error}.")
+            text += &format!("\nWithout --dry-run, this is refused: {error}.");
         }
         checked => checked?,
     }

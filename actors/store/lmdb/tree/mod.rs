@@ -517,10 +517,7 @@ fn begin_epoch(
     shutdown_marker::remove(dir).map_err(|source| OpenError::io(dir, source))?;
 
     let encoded = environment::encode_u64(epoch.0);
-    let raising = sealed
-        .format()
-        .map(migration::raising_rows)
-        .unwrap_or_default();
+    let raising = sealed.format().map_or_default(migration::raising_rows);
     let mut rows = vec![
         environment_row(CLEAN_KEY, None),
         environment_row(EPOCH_KEY, Some(&encoded)),

@@ -131,7 +131,7 @@ async fn repeat<T>(request: impl AsyncFn() -> io::Result<T>) -> io::Result<T> {
     loop {
         match request().await {
             Err(error) if attempts < STORE_ATTEMPTS_MAX && causes::is_interruption(&error) => {
-                attempts += 1
+                attempts += 1;
             }
             // Change the error's kind, so that a missing bucket is not mistaken for a missing object.
             Err(error) if causes::has_code(&error, "NoSuchBucket") => {

@@ -237,6 +237,6 @@ fn line_of(pk: &str, entry: Entry) -> Line {
 fn weight(sort_key: &str, item: &Item) -> usize {
     let values = item.values.iter();
     let sizes =
-        values.map(|value| VALUE_OVERHEAD_BYTES + value.data().map_or(0, |data| data.len()));
+        values.map(|value| VALUE_OVERHEAD_BYTES + value.data().map_or(0, bytes::Bytes::len));
     sort_key.len() + sizes.sum::<usize>()
 }
