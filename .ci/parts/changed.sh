@@ -36,7 +36,8 @@ parts_for() { # FILE
         src/gateway/edge/* | docs/how-to/proxy.md) echo proxies ;;&
         docs/how-to/test-application.md | src/cli/dev.rs | deploy/image.toml) echo fixtures ;;&
         docs/how-to/monitor.md) echo metrics ;;&
-        docs/*) echo book ;;&
+        docs/* | */design/*.md) echo book ;;&
+        */design/*.md) echo docs ;;&
         *.md) ! grep -qs 'tried by .ci/run' "$1" || echo doc_examples $(grep -qsE '^```(py|mjs)$' "$1" && echo clients) ;;
     esac
 }

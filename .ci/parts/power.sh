@@ -1,4 +1,4 @@
-# Power cuts: see docs/design/power-cuts.md.
+# Power cuts: see tests/torture/power/README.md.
 
 # Cuts the power at random times under load, and then at a sample of the disk flushes of each scenario.
 power_cuts() {

@@ -92,7 +92,7 @@ simulator_sample() {
 mutations_apply() {
     provide git
     git apply --check tests/mutations/bugs.patch || fail "regenerate the patch, as tests/mutations/README.md explains"
-    git apply --check tests/torture/upgrade/next_version.patch || fail "regenerate the patch, as docs/design/upgrades.md explains"
+    git apply --check tests/torture/upgrade/next_version.patch || fail "regenerate the patch, as actors/control/design/upgrades.md explains"
 }
 
 cluster() {

@@ -48,6 +48,13 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
+/// The design of this crate: each mechanism, why it is safe, and its limits.
+#[cfg(doc)]
+pub mod design {
+    #[doc = include_str!("design/anti-entropy.md")]
+    pub mod anti_entropy {}
+}
+
 pub use actor::{AntiEntropy, AntiEntropyParts, AntiEntropyService};
 pub use catch_up::{ShardTask, ShardView};
 pub use event::CompareNow;

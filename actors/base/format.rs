@@ -7,7 +7,7 @@
 //! | 13 | 0.2.0 | The formats that are checked against [`FormatVersion::V0_2`]. |
 //!
 //! Each format change gets a method on [`FormatVersion`], which the code checks before it writes
-//! the new format. `docs/design/upgrades.md` explains how a cluster's version is raised, and how to
+//! the new format. `actors/control/design/upgrades.md` explains how a cluster's version is raised, and how to
 //! add a version.
 
 use serde::{Deserialize, Serialize};

@@ -48,6 +48,13 @@ pub mod tenant;
 pub mod wake;
 pub mod whole_file;
 
+/// The design of this crate: each mechanism, why it is safe, and its limits.
+#[cfg(doc)]
+pub mod design {
+    #[doc = include_str!("design/time.md")]
+    pub mod time {}
+}
+
 /// Locks a mutex, ignoring poisoning (a panic of the thread that last held the lock).
 pub fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex

@@ -31,6 +31,13 @@ mod state_hash;
 mod tests;
 mod token;
 
+/// The design of this crate: each mechanism, why it is safe, and its limits.
+#[cfg(doc)]
+pub mod design {
+    #[doc = include_str!("design/dot.md")]
+    pub mod dot {}
+}
+
 pub use context::{CLOSED, Context};
 pub use expiry::Expiry;
 pub use item::{Branch, Item, Sibling, Value};

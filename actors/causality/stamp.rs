@@ -3,7 +3,7 @@
 //! the subscriber last read, and when it last received an item.
 //!
 //! A seen marker says "I have everything up to here", and a stamp says "I have nothing beyond
-//! here". See `docs/design/history.md`. A stamp is sealed like a seen marker, as pairs of 64-bit
+//! here". See `actors/polls/design/commit-history.md`. A stamp is sealed like a seen marker, as pairs of 64-bit
 //! numbers:
 //!
 //! ```text

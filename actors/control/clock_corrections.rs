@@ -4,7 +4,7 @@
 //! records each *clock correction*, an occasion on which its clocks were set to the right time, and
 //! each revocation stores the number of earlier corrections. A revocation is therefore known to
 //! precede the next correction, whatever its date says. Stored revocations are never rewritten. See
-//! `docs/design/time.md`.
+//! `actors/base/design/time.md`.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! The commit history that is saved in a backup. A restored bucket stores this history as its
 //! *origin*, so that the cluster can tell a subscriber of the old bucket whether the backup
-//! contains everything that the subscriber has received. See `docs/design/history.md`.
+//! contains everything that the subscriber has received. See `actors/polls/design/commit-history.md`.
 //!
 //! ```text
 //! bucket   BACKUP_SEQUENCE_NUMBERS

@@ -12,3 +12,12 @@ pub mod removal;
 #[cfg(test)]
 mod tests;
 pub mod tombstones;
+
+/// The design of this crate: each mechanism, why it is safe, and its limits.
+#[cfg(doc)]
+pub mod design {
+    #[doc = include_str!("design/expiry.md")]
+    pub mod expiry {}
+    #[doc = include_str!("design/tombstone-collection.md")]
+    pub mod tombstone_collection {}
+}

@@ -1,5 +1,5 @@
 //! Decides which shards a data loss may have affected. See "Which shards recover" in
-//! `docs/design/data-loss.md`.
+//! `actors/integrity/design/data-loss.md`.
 
 use troupe_control::layout::ShardSet;
 

@@ -26,3 +26,10 @@ mod page_check;
 pub mod recount;
 pub mod repair;
 pub mod store_identity;
+
+/// The design of this crate: each mechanism, why it is safe, and its limits.
+#[cfg(doc)]
+pub mod design {
+    #[doc = include_str!("design/data-loss.md")]
+    pub mod data_loss {}
+}

@@ -13,3 +13,14 @@ pub mod feed;
 pub mod poll;
 pub mod range_poll;
 pub mod stamps;
+
+/// The design of this crate: each mechanism, why it is safe, and its limits.
+#[cfg(doc)]
+pub mod design {
+    #[doc = include_str!("design/commit-history.md")]
+    pub mod commit_history {}
+    #[doc = include_str!("design/event-streams.md")]
+    pub mod event_streams {}
+    #[doc = include_str!("design/polls.md")]
+    pub mod polls {}
+}

@@ -32,4 +32,11 @@ pub mod subscription;
 mod tests;
 pub mod write;
 
+/// The design of this crate: each mechanism, why it is safe, and its limits.
+#[cfg(doc)]
+pub mod design {
+    #[doc = include_str!("design/quorums.md")]
+    pub mod quorums {}
+}
+
 pub use error::ReadError;

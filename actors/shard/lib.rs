@@ -54,6 +54,19 @@ mod tests;
 mod tombstones;
 mod write;
 
+/// The design of this crate: each mechanism, why it is safe, and its limits.
+#[cfg(doc)]
+pub mod design {
+    #[doc = include_str!("design/fair-queueing.md")]
+    pub mod fair_queueing {}
+    #[doc = include_str!("design/in-sync-replicas.md")]
+    pub mod in_sync_replicas {}
+    #[doc = include_str!("design/shard-clock.md")]
+    pub mod shard_clock {}
+    #[doc = include_str!("design/writer-ids.md")]
+    pub mod writer_ids {}
+}
+
 pub use self::core::ShardCore;
 pub use acceptor::{
     ItemQuery, ReadIdempotencyState, RegisterPromise, RegisterReply, RegisterRequest,

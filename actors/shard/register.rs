@@ -1,5 +1,5 @@
 //! The Paxos register of a shard, which orders the shard's conditional writes (see
-//! `docs/design/conditional-writes.md`).
+//! `actors/transactions/design/conditional-writes.md`).
 //!
 //! The register contains only the newest proposal. A leader makes a proposal only after a majority
 //! has stored the items of the previous proposal, so older proposals need not be kept.

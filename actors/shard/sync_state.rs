@@ -8,7 +8,7 @@
 //!
 //! Other actors report events as a [`Transition`], but only the shard changes the state. The shard
 //! stores the state in its metadata row, and publishes it as a [`ReplicaStatus`]. See
-//! `docs/design/replica-completeness.md`.
+//! `actors/shard/design/in-sync-replicas.md`.
 
 use troupe_store::ShardState;
 

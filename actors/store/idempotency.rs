@@ -1,5 +1,5 @@
 //! Idempotency records: the stored responses to requests with an idempotency key
-//! (`docs/design/transactions.md`). The store treats them as opaque, immutable bytes.
+//! (`actors/transactions/design/transactions.md`). The store treats them as opaque, immutable bytes.
 //!
 //! The commit that purges a record also marks its key as *forgotten*. A store therefore never
 //! mistakes a retry of a recorded request for a new request, however wrong the clocks are.

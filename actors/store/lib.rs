@@ -40,6 +40,21 @@ pub mod totals;
 pub mod tree;
 mod write_set;
 
+/// The design of this crate: each mechanism, why it is safe, and its limits.
+#[cfg(doc)]
+pub mod design {
+    #[doc = include_str!("design/cold-data.md")]
+    pub mod cold_data {}
+    #[doc = include_str!("design/deleted-runs.md")]
+    pub mod deleted_runs {}
+    #[doc = include_str!("design/journal.md")]
+    pub mod journal {}
+    #[doc = include_str!("design/storage-faults.md")]
+    pub mod storage_faults {}
+    #[doc = include_str!("design/storage-layout.md")]
+    pub mod storage_layout {}
+}
+
 pub use epoch::Epoch;
 pub use error::{CommitError, DAMAGE_ADVICE, Damage, Failure, FailureCause, StoreError};
 pub use keys::buckets::TAG_BYTES as BUCKET_TAG_BYTES;

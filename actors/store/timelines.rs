@@ -2,7 +2,7 @@
 //! store, from a start to a stop, and the history records the last commit number of each timeline.
 //!
 //! The history rows are committed together with the items, so a rollback of the items also rolls
-//! back the history. See `docs/design/history.md`.
+//! back the history. See `actors/polls/design/commit-history.md`.
 //!
 //! ```text
 //! timeline u64 BE  →  its last commit number u64 BE ‖ CRC32C u32 BE

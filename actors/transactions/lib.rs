@@ -37,7 +37,7 @@
 //! | [`idempotency`] | limits the disk space of idempotency records |
 //!
 //! The shard actors vote on proposals: they are the *acceptors* of Paxos.
-//! `docs/design/conditional-writes.md` explains the protocol, and `docs/design/transactions.md` the
+//! `actors/transactions/design/conditional-writes.md` explains the protocol, and `actors/transactions/design/transactions.md` the
 //! features that are built on it.
 
 mod admission;
@@ -56,6 +56,15 @@ mod take;
 mod take_waiter;
 #[cfg(test)]
 mod tests;
+
+/// The design of this crate: each mechanism, why it is safe, and its limits.
+#[cfg(doc)]
+pub mod design {
+    #[doc = include_str!("design/conditional-writes.md")]
+    pub mod conditional_writes {}
+    #[doc = include_str!("design/transactions.md")]
+    pub mod transactions {}
+}
 
 pub use admission::AdmittedWrite;
 pub use apply::LeaderTime;

@@ -28,6 +28,13 @@ mod roster;
 mod service;
 pub mod tcp;
 
+/// The design of this crate: each mechanism, why it is safe, and its limits.
+#[cfg(doc)]
+pub mod design {
+    #[doc = include_str!("design/transport.md")]
+    pub mod transport {}
+}
+
 pub use hello::{ConnectionSide, Goodbye, Hello, HelloCheck, RpcSecret, VersionMismatch};
 pub use interface::{
     NotSent, OnResult, Peers, RequestError, Transport, UnknownResult, wait_for_peers,

@@ -1,6 +1,6 @@
 // @ts-self-types="./local-copy.d.ts"
 // A local copy of a partition in IndexedDB. local-copy.d.ts documents the exports, and
-// docs/design/local-copies.md explains the rules, which the Python client also follows. The modules
+// client/local-copies.md explains the rules, which the Python client also follows. The modules
 // in src/local-copy/ are:
 //
 //   record, receipt, merges              the rules for one item, without I/O

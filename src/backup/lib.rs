@@ -1,5 +1,5 @@
 //! Backs up a whole cluster to a *repository*, which is a directory or an S3 object store, and
-//! restores from it. `docs/design/backups.md` explains the design.
+//! restores from it. `src/backup/design/backups.md` explains the design.
 //!
 //! ```text
 //!             ┌─ capture ─▶┐
@@ -42,6 +42,13 @@ mod restore;
 #[cfg(test)]
 mod tests;
 mod verify;
+
+/// The design of this crate: each mechanism, why it is safe, and its limits.
+#[cfg(doc)]
+pub mod design {
+    #[doc = include_str!("design/backups.md")]
+    pub mod backups {}
+}
 
 pub use capture::{BackupOptions, CreatedBackup, create};
 pub use cluster::node::BackupService;

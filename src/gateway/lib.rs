@@ -25,3 +25,10 @@ pub mod metrics;
 mod platform;
 pub mod rate;
 pub mod watchdog;
+
+/// The design of this crate: each mechanism, why it is safe, and its limits.
+#[cfg(doc)]
+pub mod design {
+    #[doc = include_str!("design/budgets.md")]
+    pub mod budgets {}
+}

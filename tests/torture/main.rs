@@ -24,7 +24,7 @@
 //! * `takeover`: the time until another node becomes the leader.
 //! * `race`: competing conditional writes, transactions and takes.
 //!
-//! See `docs/design/reliability.md`.
+//! See `tests/torture/README.md`.
 
 #![cfg(target_os = "linux")]
 #![expect(clippy::expect_used, reason = "a run that cannot go on has failed")]

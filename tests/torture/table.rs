@@ -1,4 +1,4 @@
-//! Builds the summary table of the mode `table` (see `docs/design/reliability.md`) from the lines
+//! Builds the summary table of the mode `table` (see `tests/torture/README.md`) from the lines
 //! that runs have appended to a report file.
 
 use serde_json::Value;

@@ -3,7 +3,7 @@
 //!
 //! [`ClusterTime`] is a reading of the cluster time. [`ClockCore`] tracks the clocks of all nodes,
 //! and [`ClusterClock`] is the handle that feeds it with this machine's clocks.
-//! `docs/design/time.md` explains the design.
+//! `actors/base/design/time.md` explains the design.
 //!
 //! ```text
 //! own.rs   this node's clock ─┬─▶ core.rs ────────▶ estimate.rs ─▶ bounds.rs

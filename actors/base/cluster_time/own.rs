@@ -1,4 +1,4 @@
-//! Decides how far a node trusts its own wall clock. `docs/design/time.md` gives the rules.
+//! Decides how far a node trusts its own wall clock. `actors/base/design/time.md` gives the rules.
 //!
 //! Every time is stored as its *offset* from the monotonic clock. A stored time therefore advances
 //! by itself, and a jump of the wall clock shows as a change of the wall clock's offset. For

@@ -638,7 +638,7 @@ fn a_clock_that_is_moved_back_shortens_no_time_to_live() {
     assert_eq!(errors(&node(0, &[]), reading(5, -DAY)), [0, UNKNOWN, NEVER]);
 }
 
-/// A limit that `docs/design/time.md` states.
+/// A limit that `actors/base/design/time.md` states.
 #[test]
 fn clocks_that_are_moved_back_together_start_a_time_to_live_at_the_new_time() {
     let step = -300_000;

@@ -1,6 +1,6 @@
 //! Checks and renews subscribers' history stamps. A history stamp records the last commit of each
 //! replica at the time of a subscriber's read, so that a later rollback can be detected. See
-//! `docs/design/history.md`.
+//! `actors/polls/design/commit-history.md`.
 //!
 //! ```text
 //! mod.rs       the I/O shell: collects the progress that peers have reported, and queries the replicas

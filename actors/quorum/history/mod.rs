@@ -1,6 +1,6 @@
 //! This node's commit history: the commits, made on this node or on others, whose data this node
 //! has. Subscribers' history stamps are checked against the commit histories of a shard's replicas.
-//! See `docs/design/history.md`.
+//! See `actors/polls/design/commit-history.md`.
 
 mod record;
 

@@ -8,7 +8,7 @@
 //!
 //! A commit updates the runs together with the items, so the runs in every snapshot match its
 //! items. Two invariants make skipping safe: no run contains a value, and no two runs overlap. A
-//! missing run only makes reads slower. `docs/design/deleted-runs.md` has an example.
+//! missing run only makes reads slower. `actors/store/design/deleted-runs.md` has an example.
 
 use super::StoreError;
 use super::group::ItemChange;

@@ -7,7 +7,7 @@
 //! LMDB does not detect damaged pages, so it is used only for writing. All reads go through this
 //! module's own cursor, which verifies each page before using it. A read therefore returns either
 //! the stored rows or an error. An LMDB commit becomes visible only when it is *sealed*, which
-//! means that the checksums of its pages are durable too. `docs/design/storage-faults.md` explains
+//! means that the checksums of its pages are durable too. `actors/store/design/storage-faults.md` explains
 //! the design.
 //!
 //! | modules | purpose |

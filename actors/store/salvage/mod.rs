@@ -17,7 +17,7 @@
 //!
 //! The new tree continues the commit sequence of the old tree. Peers therefore do not conclude that
 //! the whole node has lost data, and only the marked shards stop counting towards read quorums.
-//! `docs/design/storage-faults.md` explains why this is safe.
+//! `actors/store/design/storage-faults.md` explains why this is safe.
 
 mod folders;
 mod items;

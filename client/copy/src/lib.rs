@@ -9,7 +9,7 @@
 //!
 //! Each server numbers the versions of an item in its own way, so comparing two items does not show
 //! which is newer. A copy therefore keeps a *record* of each item's last common state, and does a
-//! three-way comparison of the source, the target and the record. `docs/design/copy.md` explains
+//! three-way comparison of the source, the target and the record. `client/copy/design/copy.md` explains
 //! the design and its limits.
 //!
 //! The module `decision` decides what to do with one item, without I/O. `state` stores the records
@@ -26,6 +26,13 @@ mod side_by_side;
 mod state;
 mod walk;
 mod writer;
+
+/// The design of this crate: each mechanism, why it is safe, and its limits.
+#[cfg(doc)]
+pub mod design {
+    #[doc = include_str!("../design/copy.md")]
+    pub mod copy {}
+}
 
 pub use decision::{Difference, Options, Side, TimedValue, ValueSet, with_expiry};
 pub use error::CopyError;

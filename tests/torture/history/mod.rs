@@ -1,5 +1,5 @@
 //! Records the responses that clients received, and derives what the cluster may return afterwards.
-//! This checks the invariants of `docs/design/invariants.md` from a client's view. A request
+//! This checks the invariants of `tests/invariants.md` from a client's view. A request
 //! without a definite response may have been applied, may be applied later, or may never be
 //! applied.
 

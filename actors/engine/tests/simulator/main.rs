@@ -1,5 +1,5 @@
 //! The simulator: one to five real engines on one thread, each with its own runtime, clocks and
-//! disk, and linked by the production transport. `docs/design/simulator.md` explains it.
+//! disk, and linked by the production transport. `actors/engine/tests/simulator/README.md` explains it.
 //!
 //! ```text
 //! options ─▶ plan ─▶ world ─ turns, faults ─▶ machine ─▶ node ─▶ clients ─▶ oracles

@@ -71,7 +71,7 @@ struct Write {
 /// Returns how much too early an expiring value may be hidden, if the clocks disagreed by
 /// `untrusted_ms` when the value was written. The result is 0 unless the run pauses a machine.
 ///
-/// `docs/design/expiry.md` states that limit for a second clock jump within an hour after a step
+/// `actors/garbage_collection/design/expiry.md` states that limit for a second clock jump within an hour after a step
 /// backwards. It applies here because, to a machine that was paused, both its own clock and that of
 /// a peer which it has not heard from since appear to have moved backwards.
 pub(crate) fn hidden_early_ms(run: &Run, untrusted_ms: u64) -> u64 {
@@ -179,7 +179,7 @@ impl ItemOracle {
         let mut most = 0;
         let items = self.writes.iter().filter(|(key, _)| key.0 == name);
         for (key, writes) in items {
-            // The index may learn late of an expiry in a large item, as `docs/design/expiry.md` says.
+            // The index may learn late of an expiry in a large item, as `actors/garbage_collection/design/expiry.md` says.
             let is_prompt = !self.large.contains(key);
             for write in writes.iter().filter(|it| !it.is_deletion) {
                 let is_hidden = is_prompt && write.expiry.is_some_and(|it| it.is_due(due));
@@ -227,7 +227,7 @@ impl ItemOracle {
             ..now
         };
 
-        // `docs/design/expiry.md` states two limits: for a large item, and for a value during whose
+        // `actors/garbage_collection/design/expiry.md` states two limits: for a large item, and for a value during whose
         // life the disagreement of the clocks has changed.
         if self.large.contains(&key) {
             return;

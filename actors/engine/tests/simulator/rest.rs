@@ -68,7 +68,7 @@ fn garbage(run: &Run, may_lag: bool) -> Option<String> {
 
 /// Returns whether a replica must have deleted a value of `item` by `now`.
 ///
-/// According to `docs/design/expiry.md`, a large item is rewritten only at the last moment at which
+/// According to `actors/garbage_collection/design/expiry.md`, a large item is rewritten only at the last moment at which
 /// one of its values expires, at the second to last, at the fourth to last, and so on.
 fn is_deletion_due(item: &Item<'_>, now: WallMs) -> bool {
     let values = || item.siblings().map(|(_, value)| value);

@@ -170,7 +170,7 @@ impl Run {
     }
 
     /// Whether a call that began at `began_ms` may show no expired value. After all nodes of a
-    /// cluster have slept briefly, a node must first hear a peer, as `docs/design/time.md` says.
+    /// cluster have slept briefly, a node must first hear a peer, as `actors/base/design/time.md` says.
     pub(crate) fn hides_on_time(&self, began_ms: u64) -> bool {
         const HEARD_WITHIN_MS: u64 = 3000;
         let has_just_woken = |end_ms| (end_ms..end_ms + HEARD_WITHIN_MS).contains(&began_ms);

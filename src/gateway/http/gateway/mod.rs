@@ -8,7 +8,7 @@
 //! The second path is for requests whose signature covers the body's hash without stating the hash
 //! in a header, so that the body must be read first. On both paths, the body is not parsed and the
 //! request has no effect until the signature and the digest are verified (invariant 11 in
-//! `docs/design/invariants.md`).
+//! `tests/invariants.md`).
 //!
 //! After a body is read, the access key and the permission are checked again in a new control-plane
 //! snapshot. A snapshot that was held while waiting for a client would miss revocations and block

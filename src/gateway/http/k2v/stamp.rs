@@ -1,7 +1,7 @@
 //! Implements the `stamp` query parameter of writes. A watching client's last event id does not
 //! cover its own write yet, so the response includes a history stamp, which the client appends to
 //! that id. The stamp lets the cluster detect later that the write was lost in a rollback. See
-//! `docs/design/history.md`.
+//! `actors/polls/design/commit-history.md`.
 
 use super::service::{Admitted, CallResult, Service};
 use super::watch::ListEventIds;

@@ -14,7 +14,7 @@ use troupe_control::{Command, KeyId};
 use troupe_store::Snapshot;
 
 /// How long a command waits for a node that is far slower than the majority, according to
-/// `docs/design/control-plane.md`.
+/// `actors/control/design/control-plane.md`.
 const STRAGGLER_WAIT_MS: u64 = 1000;
 
 #[derive(Default)]

@@ -264,7 +264,7 @@ impl<'w> RandomRun<'w> {
     }
 
     /// Whether the run has delayed a note on its way to a running replica that is still as in the
-    /// snapshot. Its loss may then go unreported: see the limits in `docs/design/history.md`.
+    /// snapshot. Its loss may then go unreported: see the limits in `actors/polls/design/commit-history.md`.
     fn is_excused(&self, stored: &StoredNote) -> bool {
         let running = self.world.machines.iter().filter(|it| it.has_process());
         let is_delayed = stored.disks < running.count().min(self.run.plan.copies());

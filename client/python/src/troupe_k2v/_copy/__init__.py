@@ -1,6 +1,6 @@
 """`LocalCopy`: an offline copy of a partition in SQLite, which syncs with the server.
 
-docs/design/local-copies.md explains the rules, which the JavaScript client shares. The main terms are:
+client/local-copies.md explains the rules, which the JavaScript client shares. The main terms are:
 
 * The *base* of an item is its last known state on the server, against which conflicts are merged.
 * A *receipt* is a per-device item in the partition. Every batch updates it, so it shows which batch was applied last.

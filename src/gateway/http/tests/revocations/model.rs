@@ -1,5 +1,5 @@
 //! A model of which temporary credentials a node must reject, and which it must admit. It follows
-//! "Revoke" in `docs/reference/k2v-api.md` and "Revocations" in `docs/design/time.md`.
+//! "Revoke" in `docs/reference/k2v-api.md` and "Revocations" in `actors/base/design/time.md`.
 
 use crate::call::Access;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-"""Checks that the requests of one device follow the rules of docs/design/local-copies.md, in every scenario."""
+"""Checks that the requests of one device follow the rules of client/local-copies.md, in every scenario."""
 
 import base64
 import json
