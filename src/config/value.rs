@@ -30,7 +30,7 @@ pub const HTTP_WORKERS_MAX: usize = 512;
 /// The largest count that a key can be set to, so that products of counts and sizes fit in 64 bits.
 const COUNT_MAX: usize = 1_000_000_000;
 
-/// The longest duration that a key can be set to, about a century. It is long enough to mean
+/// The duration to which longer settings are shortened, about a century. It is long enough to mean
 /// "never", and can be added to any time without an overflow.
 const DURATION_MAX: Duration = Duration::from_hours(100 * 365 * 24);
 
@@ -124,16 +124,13 @@ impl Setting<'_> {
     }
 
     pub(super) fn seconds(&self) -> Parsed<Duration> {
-        self.or_refuse(
-            self.as_duration(Duration::from_secs),
-            "a number of seconds, at most 100 years",
-        )
+        self.or_refuse(self.as_duration(Duration::from_secs), "a number of seconds")
     }
 
     pub(super) fn milliseconds(&self) -> Parsed<Duration> {
         self.or_refuse(
             self.as_duration(Duration::from_millis),
-            "a number of milliseconds, at most 100 years",
+            "a number of milliseconds",
         )
     }
 
@@ -317,8 +314,7 @@ impl Setting<'_> {
 
     fn as_duration(&self, unit: fn(u64) -> Duration) -> Option<Duration> {
         self.as_number()
-            .map(unit)
-            .filter(|time| *time <= DURATION_MAX)
+            .map(|number| unit(number).min(DURATION_MAX))
     }
 
     fn as_count(&self, max: usize) -> Option<NonZeroUsize> {

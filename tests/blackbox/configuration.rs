@@ -45,19 +45,24 @@ fn an_endless_file_is_refused() {
 #[test]
 fn a_number_that_the_node_cannot_use_is_refused() {
     let most = i64::MAX;
-    for (key, value) in [
-        ("http_workers", 513),
-        ("concurrent_values_max", most),
-        ("tombstone_delay_seconds", most),
-        ("clock_skew_seconds_max", most),
-        ("slow_request_ms", most),
-        ("stop_delay_seconds", most),
-    ] {
+    for (key, value) in [("http_workers", 513), ("concurrent_values_max", most)] {
         let text = format!(
             "metadata_dir = \"/tmp/never\"\nreplication_factor = 1\n[troupe]\n{key} = {value}"
         );
         check_refused(&text, &[key, "troupe.toml:4"]);
     }
+}
+
+#[test]
+fn a_huge_duration_means_never() {
+    let most = i64::MAX.to_string();
+    let names = [
+        "TROUPE_TOMBSTONE_DELAY_SECONDS",
+        "TROUPE_CLOCK_SKEW_SECONDS_MAX",
+        "TROUPE_SLOW_REQUEST_MS",
+    ];
+    let node = Node::dev_in(Home::new(), &names.map(|name| (name, most.as_str())));
+    node.client().put("pk", "sk", None, [b'v']).expect(204);
 }
 
 #[test]
