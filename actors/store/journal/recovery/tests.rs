@@ -356,7 +356,7 @@ fn an_unreadable_block_matters_only_if_it_has_a_needed_record() {
         };
         let mut replayed = 0;
         match Journal::replay(file, HEADER, known(stamp(1, applied), 1), |_, _| {
-            replayed += 1
+            replayed += 1;
         }) {
             Ok(journal) => {
                 assert!(!is_needed && replayed == records - applied);

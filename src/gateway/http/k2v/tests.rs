@@ -416,6 +416,10 @@ async fn sign_outs_change_nothing_in_the_control_plane_and_fill_no_more_than_the
     tokio::time::pause();
     let scene = Scene::with_items(1).await;
     scene.limit_stored_bytes(1024).await;
+    // A new cluster activates the newest format version by itself, which is a change too.
+    tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+    let format = scene.service.control.snapshot().format;
+    assert_eq!(format.active, format.target);
     let changes = scene.service.control.changes();
     let sign_out = async |key, user: usize| {
         // Both kinds fill the one allowance.
