@@ -8,6 +8,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use tokio::sync::Notify;
 use troupe_anti_entropy::AntiEntropy;
 use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::ids::{NodeId, ShardIndex};
@@ -53,6 +54,8 @@ pub struct DataLossStatus {
     router: Arc<Router>,
     incarnation: IncarnationHandle,
     former: Arc<Mutex<FormerShards>>,
+    /// Notified just before a loss that is shared with another replica is accepted.
+    shared_losses: Arc<Notify>,
     /// The time at which the engine started. Rows that were dropped while salvaging a damaged store
     /// were all written before this time.
     started: Instant,
@@ -98,6 +101,7 @@ impl DataLossStatus {
             router,
             incarnation,
             former: Arc::default(),
+            shared_losses: Arc::default(),
             started: monotonic_now(),
         }
     }
@@ -308,9 +312,16 @@ impl DataLossStatus {
                  nodes had stored it and both have lost it",
                 shards.len()
             );
+            self.shared_losses.notify_one();
             let recorded = current().filter(|shard| shards.contains(*shard)).collect();
             self.transition(recorded, Transition::LossAccepted).await;
         }
+    }
+
+    /// Waits until [`DataLossStatus::accept_shared_losses`] accepts a possible loss. Only one task
+    /// may wait.
+    pub async fn next_shared_loss(&self) {
+        self.shared_losses.notified().await;
     }
 
     /// Returns whether peers have confirmed that this node's store is neither new nor rolled back.

@@ -25,7 +25,7 @@ pub(crate) struct DataLoss {
 }
 
 impl BackupService {
-    /// Records that an operator has accepted a loss of data. `time` must have been read with
+    /// Records that a loss of data has been accepted. `time` must have been read with
     /// [`BackupService::now`] before the acceptance. Logs a warning if the record cannot be stored.
     pub async fn record_data_loss(&self, time: BackupTime) {
         // The shards may need a moment before they serve requests again.

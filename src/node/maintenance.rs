@@ -58,6 +58,8 @@ impl Maintenance {
         };
         let backup_monitor = BackupMonitor::new(backup_service.clone(), backup.is_some());
         actix_rt::spawn(until_stopped(backup_monitor.clone().run(), stop.clone()));
+        let losses = record_shared_losses(engine.clone(), backup_service.clone());
+        actix_rt::spawn(until_stopped(losses, stop.clone()));
         let backup_stop = Stop::default();
         let directory = DirectoryId::of(&config.metadata_dir);
         let backup = backup
@@ -214,6 +216,15 @@ pub(super) fn followed_garage(config: &Config) -> Result<Option<GarageAdmin>, No
         .as_ref()
         .map(|garage| GarageAdmin::new(&garage.url, garage.token.reveal()));
     garage.transpose().map_err(NodeError::GarageSetting)
+}
+
+/// Records each possible loss that the node accepts without an operator, so that a restore of
+/// missing items uses a backup from before the loss. Never returns.
+async fn record_shared_losses(engine: Engine, backups: BackupService) {
+    loop {
+        engine.data_loss.next_shared_loss().await;
+        backups.record_data_loss(backups.now()).await;
+    }
 }
 
 async fn until_stopped(work: impl Future<Output = ()>, stop: Stop) {
