@@ -54,7 +54,9 @@ pub(super) async fn run(args: DevArgs, build: Build, uptime: &Uptime) -> Result<
         source,
     })?;
     let text = config_text(&args, &file).map_err(unwritable)?;
-    let config = Config::parse(&file, &text, &environment())?;
+    let mut config = Config::parse(&file, &text, &environment())?;
+    // The image sets a marker, which would refuse a second directory in the same container.
+    config.created_marker = None;
     for notice in &config.notices {
         log::warn!("configuration: {notice}");
     }
