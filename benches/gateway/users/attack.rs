@@ -31,7 +31,7 @@ pub(crate) enum Attack {
     Conditions,
     /// Opens 2,000 watches as four users, and keeps waking them
     Watches,
-    /// The same as 64 users, with 32 watches each
+    /// The same as 30 users, with 68 watches each
     SpreadWatches,
     /// Lets 600,000 values expire at once
     Expired,
@@ -103,7 +103,7 @@ impl Attack {
                 let (users, watches) = if self == Attack::Watches {
                     (4, size(500))
                 } else {
-                    (size(64), 32)
+                    (size(30), 68)
                 };
                 let partition = nested(users);
                 eve.put(&partition, "k", None, "v").expect(204);
