@@ -34,6 +34,7 @@ extraVolumeMounts: []
 # Your entries in podAnnotations and podSecurityContext are merged with the defaults below. Set an entry to `null` to
 # remove it.
 podAnnotations:
+  cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: marker
   prometheus.io/scrape: "true"
   prometheus.io/port: "3903"
 # The node can run as any user, but choose the user before the first start, because it owns the node's files. If the
