@@ -440,16 +440,21 @@ export class Bucket {
     },
   ): Promise<Credentials>
   /**
-   * Revokes the temporary credentials that this access key has issued so far for this prefix or
-   * partition key, with or without a subject. A prefix that ends with a separator also covers the
-   * prefixes and partitions below it. Credentials that are issued later are valid.
+   * Revokes the temporary credentials that this access key has issued so far for this prefix and
+   * everything below it, with or without a subject. The prefix must end with a separator such as
+   * `/`. Credentials that are issued later are valid.
    */
   revoke(prefix: string, options?: CallOptions): Promise<void>
+  /**
+   * Revokes the temporary credentials that this access key has issued so far for one partition,
+   * with or without a subject. A key that ends with a separator acts as a prefix.
+   */
+  revoke(options: CallOptions & { partition: string; subject?: never }): Promise<void>
   /**
    * Revokes the temporary credentials that this access key has issued so far for `subject` in this
    * bucket, whatever their prefix. Credentials that are issued later are valid.
    */
-  revoke(options: CallOptions & { subject: string }): Promise<void>
+  revoke(options: CallOptions & { subject: string; partition?: never }): Promise<void>
   /**
    * Deletes all partitions whose keys begin with `prefix`, which must end with a separator such as
    * `/`, and returns the number of items that it found. Throws `Denied` unless the credentials may

@@ -246,7 +246,8 @@ export function checkScope(method, options, bounds, everything) {
  * than a letter or a digit. `forOne` tells the caller how to address exactly one partition instead.
  */
 export function checkSeparator(prefix, forOne) {
-  if (!/[A-Za-z0-9\P{ASCII}]$/u.test(prefix)) return
+  // With the flag `u`, Node.js can miss a final character that takes two code units.
+  if (!/[A-Za-z0-9\u0080-\uffff]$/.test(prefix)) return
   throw new InvalidRequest(
     `the prefix "${prefix}" must end with a separator such as "/", because it would also cover ` +
       `"${prefix}0": for exactly one partition, use ${forOne}`,

@@ -138,7 +138,11 @@ export class Bucket {
       const rule = 'deletePartitions takes a prefix that is not empty'
       throw new InvalidRequest(`${rule}, not ${describe(prefix)}`)
     }
-    checkSeparator(prefix, 'its `deleteRange({ all: true })`')
+    checkSeparator(
+      prefix,
+      'its `deleteRange({ all: true })`, and then `deleteRange({ prefix: "~copy/" })` for the ' +
+        'receipts of local copies',
+    )
 
     // A listing silently omits what the credentials do not cover. Only credentials for the whole
     // prefix may read both of these partitions.
@@ -256,18 +260,24 @@ export class Bucket {
   }
 
   async revoke(prefixOrOptions, options) {
-    const isOfSubject = isPlainObject(prefixOrOptions)
-    checkCount('revoke', arguments, isOfSubject ? 1 : 2)
-    const prefix = isOfSubject ? undefined : prefixOrOptions
-    const { subject, signal } = isOfSubject
-      ? checked('revoke', prefixOrOptions, ['subject', 'signal'])
-      : checked('revoke', options, ['signal'])
-    if (!isName(prefix ?? subject)) {
-      const rule = 'revoke takes a prefix that is not empty, or { subject }'
+    const hasPrefix = !isPlainObject(prefixOrOptions)
+    checkCount('revoke', arguments, hasPrefix ? 2 : 1)
+    const prefix = hasPrefix ? prefixOrOptions : undefined
+    const { partition, subject, signal } = hasPrefix
+      ? checked('revoke', options, ['signal'])
+      : checked('revoke', prefixOrOptions, ['partition', 'subject', 'signal'])
+    if (!isName(prefix ?? partition ?? subject)) {
+      const rule = 'revoke takes a prefix that is not empty, { partition } or { subject }'
       throw new InvalidRequest(`${rule}, not ${describe(prefixOrOptions)}`)
     }
+    if (partition && subject) {
+      throw new InvalidRequest('revoke takes either `partition` or `subject`, but not both')
+    }
+    if (hasPrefix) checkSeparator(prefix, '`{ partition }`')
 
-    const body = JSON.stringify({ prefix, subject, now: this.#caller.now().getTime() })
+    // The request has one field for a prefix and a partition.
+    const now = this.#caller.now().getTime()
+    const body = JSON.stringify({ prefix: prefix ?? partition, subject, now })
     await this.#caller.call({
       method: 'POST',
       safety: RETRYABLE_WRITE,

@@ -55,7 +55,9 @@ export function javascriptOnly(variables) {
       policies.push({ prefix: 'a/', partition: 'a' }, { partition: undefined })
       await refuses((slip) => kv.delegate({ expiresIn: 600, ...slip }), ...policies)
       await refuses((slip) => kv.revoke(slip), {}, { subject: undefined })
-      await refuses((slip) => kv.revoke('a', slip), { subject: 'bob' })
+      const both = { partition: 'a', subject: 'bob' }
+      await refuses((slip) => kv.revoke(slip), both, { partition: undefined })
+      await refuses((slip) => kv.revoke('a/', slip), { subject: 'bob' }, { partition: 'a' })
       equal((await items.get('a')).etag, etag)
     },
 

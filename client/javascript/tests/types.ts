@@ -31,14 +31,19 @@ export async function aBucketDelegatesAndWatches(credentials: Credentials) {
   const user = new Bucket({ url: 'k2v://a/b', credentials: issue, traceparent: () => undefined })
   await user.write([{ partitionKey: 'p', sortKey: 'a', value: DELETE, condition: 'exists' }])
   await user.read([['p', 'a']])
-  for await (const { partitionKey } of kv.partitions({ prefix: 'a' })) await kv.revoke(partitionKey)
+  for await (const { partitionKey } of kv.partitions({ prefix: 'a' })) {
+    await kv.revoke({ partition: partitionKey })
+  }
+  await kv.revoke('a/')
   await kv.revoke({ subject: 'bob' })
   // @ts-expect-error: the subject is undefined.
   await kv.revoke({ subject: undefined })
   // @ts-expect-error: it names nobody.
   await kv.revoke({})
   // @ts-expect-error: it names both.
-  await kv.revoke('a', { subject: 'bob' })
+  await kv.revoke('a/', { subject: 'bob' })
+  // @ts-expect-error: it names both.
+  await kv.revoke({ partition: 'a', subject: 'bob' })
 
   const watches: AsyncGenerator<Change, void>[] = [kv.watch(['a']), kv.watch({ prefix: 'a' })]
   for await (const change of kv.partition('p').watch({ since: undefined, prune: true })) {

@@ -476,15 +476,15 @@ impl Call {
         Self::post("Watch", bucket_path(bucket)?, "watch", Safety::Read).with_json(watch)
     }
 
-    /// Builds a `Revoke` call for the temporary credentials whose policy field `field` (`prefix` or
-    /// `subject`) equals `name`.
+    /// Builds a `Revoke` call for the temporary credentials that `field` (`prefix`, `subject` or
+    /// `allPartitions`) selects with `value`.
     ///
     /// The call is safe to retry: at worst a retry also revokes credentials that were issued while
     /// the call was in flight.
     pub(crate) fn revoke(
         bucket: &str,
         field: &str,
-        name: &str,
+        value: &serde_json::Value,
         now_ms: u64,
     ) -> Result<Self, InvalidArgument> {
         Self::post(
@@ -493,7 +493,7 @@ impl Call {
             "revoke",
             Safety::CoveredWrite,
         )
-        .with_json(&json!({ field: name, "now": now_ms }))
+        .with_json(&json!({ field: value, "now": now_ms }))
     }
 
     /// Adds the query parameter `tokens` to an `InsertBatch` call, so that the response contains

@@ -64,6 +64,13 @@ pub enum Scope {
     AllPartitions,
 }
 
+/// Converts a string to a [`Scope::Prefix`].
+impl<T: AsRef<str>> From<T> for Scope {
+    fn from(prefix: T) -> Self {
+        Self::Prefix(prefix.as_ref().to_owned())
+    }
+}
+
 impl Delegation {
     /// Creates a delegation that allows only reads within `scope`, and is valid for `expires_in`.
     #[must_use]
@@ -243,22 +250,33 @@ impl Bucket {
     }
 
     /// Revokes all temporary credentials issued so far from the client's access key for this bucket
-    /// and this prefix or partition key, with or without a subject. A prefix that ends with a
-    /// separator also covers the prefixes and partitions below it. Credentials issued later are not
-    /// affected.
+    /// and this scope, with or without a subject. Credentials issued later are not affected.
+    ///
+    /// A string is a [`Scope::Prefix`], which also covers the prefixes and partitions below it. So
+    /// does a [`Scope::Partition`] whose key ends with a separator. [`Scope::AllPartitions`] covers
+    /// only the credentials that were issued for the whole bucket.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if the prefix is empty. [`Error::AccessDenied`] if the client's
-    /// own credentials are temporary.
-    pub fn revoke(&self, prefix: impl AsRef<str>) -> CallFuture<()> {
+    /// [`Error::InvalidArgument`] if the prefix does not end with a separator, or if the partition
+    /// key is empty. [`Error::AccessDenied`] if the client's own credentials are temporary.
+    pub fn revoke(&self, scope: impl Into<Scope>) -> CallFuture<()> {
         let bucket = self.clone();
-        let prefix = prefix.as_ref().to_owned();
+        let scope: Scope = scope.into();
         CallFuture::new(async move {
-            if prefix.is_empty() {
-                let what = "prefix to revoke";
-                return Err(InvalidArgument::EmptySetting { what }.into());
-            }
-            bucket.revoke_by("prefix", &prefix).await
+            // The request has one field for a prefix and a partition.
+            let (field, value) = match scope {
+                Scope::Prefix(prefix) if prefix.is_empty() => {
+                    let what = "prefix to revoke";
+                    return Err(InvalidArgument::EmptySetting { what }.into());
+                }
+                Scope::Prefix(prefix) => ("prefix", checked_prefix(&prefix)?.into()),
+                Scope::Partition(key) if key.is_empty() => {
+                    return Err(InvalidArgument::EmptyPartitionKey.into());
+                }
+                Scope::Partition(key) => ("prefix", key.into()),
+                Scope::AllPartitions => ("allPartitions", true.into()),
+            };
+            bucket.revoke_by(field, value).await
         })
     }
 
@@ -272,11 +290,11 @@ impl Bucket {
     pub fn revoke_subject(&self, subject: impl AsRef<str>) -> CallFuture<()> {
         let bucket = self.clone();
         let subject = subject.as_ref().to_owned();
-        CallFuture::new(async move { bucket.revoke_by("subject", checked(&subject)?).await })
+        CallFuture::new(async move { bucket.revoke_by("subject", checked(&subject)?.into()).await })
     }
 
-    async fn revoke_by(&self, field: &str, name: &str) -> Result<(), Error> {
-        let call = Call::revoke(&self.name, field, name, unix_millis(self.client.now()))?;
+    async fn revoke_by(&self, field: &str, value: serde_json::Value) -> Result<(), Error> {
+        let call = Call::revoke(&self.name, field, &value, unix_millis(self.client.now()))?;
         self.client.write(&call, CallResponse::nothing).await
     }
 }

@@ -762,11 +762,12 @@ pub enum InvalidArgument {
         "the prefix is empty: for the whole bucket, use `Scope::AllPartitions` or `watch_all_partitions`"
     )]
     EmptyPrefix,
-    /// A prefix for temporary credentials or for a deletion does not end with a separator, so it
-    /// would cover its neighbours.
+    /// A prefix for temporary credentials, a revocation or a deletion does not end with a
+    /// separator, so it would cover its neighbours.
     #[error(
         "the prefix {prefix:?} must end with a separator such as `/`, because it would also cover \
-         \"{prefix}0\": for exactly one partition, use `Scope::Partition` or delete that partition's range"
+         \"{prefix}0\": for exactly one partition, use `Scope::Partition`, or delete it and its \
+         receipts with `delete_batch` and `BatchDelete::all`"
     )]
     NoSeparator {
         /// The prefix that was given.

@@ -160,7 +160,8 @@ impl Rm {
             Err(Error::InvalidArgument(InvalidArgument::NoSeparator { .. })) => {
                 return Err(Failure::usage(
                     "--partition-prefix must end with a separator such as `/`, because cart/1 would \
-                     also cover cart/10. Nothing was deleted: `rm PK --all` deletes one partition",
+                     also cover cart/10. Nothing was deleted: `rm PK --all` deletes one partition, \
+                     and `rm PK --prefix '~copy/'` then deletes the receipts of its local copies",
                 ));
             }
             checked => checked?,

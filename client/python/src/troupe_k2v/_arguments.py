@@ -74,7 +74,7 @@ def key(name: str, value: object) -> str:
 
 
 def partition_prefix(value: object, for_one: str) -> str:
-    """Validates and returns a prefix of partition keys for temporary credentials or a deletion.
+    """Validates and returns a prefix of partition keys for temporary credentials, a revocation or a deletion.
 
     The prefix must end with a separator, which is an ASCII character other than a letter or a digit. `for_one` tells
     the caller how to address exactly one partition instead.

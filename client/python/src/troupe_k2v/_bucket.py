@@ -197,18 +197,29 @@ def read(self: BaseBucket, keys: Iterable[tuple[str, str]]) -> Steps[list[Item |
     return self._caller.call(Call("POST", Safety.READ, query={"search": ""}, body=wire.body(queries)), parse)
 
 
-def revoke(self: BaseBucket, prefix: str | Omitted = OMITTED, *, subject: str | Omitted = OMITTED) -> Steps[None]:
+def revoke(
+    self: BaseBucket,
+    prefix: str | Omitted = OMITTED,
+    *,
+    partition: str | Omitted = OMITTED,
+    subject: str | Omitted = OMITTED,
+) -> Steps[None]:
     """Revokes temporary credentials that this access key has issued so far for this bucket.
 
-    Pass either `prefix` or `subject`. `prefix` revokes the credentials for that prefix or partition key, with or
-    without a subject. If it ends with a separator, it also covers the prefixes and partitions below it. `subject`
-    revokes the credentials of that subject, whatever their prefix. Credentials issued later are valid.
+    Pass one of the three arguments. `prefix` must end with a separator such as `/`, and revokes the credentials for
+    that prefix and everything below it. `partition` revokes those for one partition, but acts as a prefix if the key
+    ends with a separator. Both also cover credentials with a subject. `subject` revokes the credentials of that
+    subject, whatever their prefix. Credentials issued later are valid.
     """
-    if (prefix is OMITTED) == (subject is OMITTED):
-        raise InvalidRequest("revoke takes either a prefix or a subject")
-    user = (
-        {"prefix": arguments.key("prefix", prefix)} if subject is OMITTED else {"subject": arguments.subject(subject)}
-    )
+    if sum(name is not OMITTED for name in (prefix, partition, subject)) != 1:
+        raise InvalidRequest("revoke takes either a prefix, one partition, or a subject")
+    if prefix is not OMITTED:
+        user = {"prefix": arguments.partition_prefix(prefix, "partition=")}
+    elif partition is not OMITTED:
+        # The request has one field for both.
+        user = {"prefix": arguments.key("partition", partition)}
+    else:
+        user = {"subject": arguments.subject(subject)}
 
     def parse(answer: Answer) -> None:
         if answer.status != 204:
@@ -253,7 +264,9 @@ def delete_partitions(self: BaseBucket, prefix: str) -> Steps[int]:
 
     After an error, some items may have been deleted. Call the method again to delete the rest.
     """
-    prefix = arguments.partition_prefix(prefix, "its delete_range(all=True)")
+    prefix = arguments.partition_prefix(
+        prefix, "its delete_range(all=True), and then delete_range(prefix='~copy/') for the receipts of local copies"
+    )
 
     # A listing silently omits what the credentials do not cover. Only credentials for the whole prefix may read both
     # of these partitions.

@@ -191,9 +191,10 @@ impl Objects {
                     "session_token": key.session_token,
                 })
             }
-            "revoke" => match step.option("subject") {
-                Some(subject) => json!(bucket.revoke_subject(subject).await?),
-                None => json!(bucket.revoke(step.text(0)).await?),
+            "revoke" => match (step.option("subject"), step.option("partition")) {
+                (Some(subject), _) => json!(bucket.revoke_subject(subject).await?),
+                (_, Some(key)) => json!(bucket.revoke(Scope::Partition(key.into())).await?),
+                _ => json!(bucket.revoke(step.text(0)).await?),
             },
             other => panic!("there is no step {other}"),
         })

@@ -59,6 +59,7 @@ def delegated_credentials_are_confined(stage, kv, key) -> None:
     for slip in (f"{key}/ann", f"{key}/1", f"{key}/é", f"{key}/🙂"):
         fails("InvalidRequest", kv.delegate, expires_in=600, prefix=slip)
         fails("InvalidRequest", kv.delete_partitions, slip)
+        fails("InvalidRequest", kv.revoke, slip)
     for separator in ":-_#\n":
         kv.delegate(expires_in=600, prefix=key + separator)
 
@@ -107,15 +108,24 @@ def revoked_credentials_are_denied(stage, key) -> None:
     # In a browser, a dead endpoint would make the outcome of a refused revocation unknown.
     kv = stage.open(SURVIVORS)
     user, renewing = stage.open(SURVIVORS, issue()), stage.open(SURVIVORS, issue)
-    fails("Denied", renewing.revoke, key)
+    neighbour = stage.open(SURVIVORS, kv.delegate(expires_in=600, partition=f"{key}0"))[f"{key}0"]
+    below = stage.open(SURVIVORS, kv.delegate(expires_in=600, prefix=f"{key}/ann/"))[f"{key}/ann/notes"]
+    fails("Denied", renewing.revoke, partition=key)
     fails("InvalidRequest", kv.revoke, "")
+    fails("InvalidRequest", kv.revoke, partition="")
 
     watch = user.watch([key])
     until_ready(watch)
-    kv.revoke(key)
+    kv.revoke(partition=key)
     equal(fails("Denied", list, watch).code, "RevokedToken")
     renewing[key].get("a")
     stage.open(SURVIVORS, issue())[key].get("a")
+    neighbour.get("a")
+
+    watch = below.watch()
+    until_ready(watch)
+    kv.revoke(f"{key}/")
+    equal(fails("Denied", list, watch).code, "RevokedToken")
 
 
 def subject_is_revoked_alone(stage, key) -> None:
@@ -145,7 +155,7 @@ def ended_credentials_are_renewed_by_their_function(stage, kv, key) -> None:
     calls = itertools.count()
     watch = stage.closing(stage.open(credentials=issue).watch([key]))
     until_ready(watch)
-    kv.revoke(key)
+    kv.revoke(partition=key)
     changes_until(watch, "ready")
     assert next(calls) >= 3
 
