@@ -54,8 +54,14 @@ impl CsvReader {
             return Ok(reader);
         };
         reader.check_quotes(&header)?;
-        reader.names =
-            names(&header, options).map_err(|why| ReadError::Broken(header.place, why))?;
+        reader.names = names(&header, options)
+            .map_err(|fault| match (fault, dialect.fields_line) {
+                (Fault::NoField { why, .. }, Some(line)) if line > header.place.line => {
+                    Fault::FieldsBelow { why, header: line }
+                }
+                (fault, _) => fault,
+            })
+            .map_err(|fault| ReadError::Broken(header.place, fault))?;
 
         // If a space follows every delimiter of the header, the spaces only lay out the table.
         let later = &header.cells[1..];

@@ -49,6 +49,9 @@ pub(super) struct Dialect {
     pub(super) has_title: bool,
     /// Whether the header has spaces around its names, which are removed.
     pub(super) has_padding: bool,
+    /// The first line that names all the requested fields. It is below the header if the rows above
+    /// it may be a table, in which those names are data.
+    pub(super) fields_line: Option<u64>,
 }
 
 /// How a double quote at the start of a CSV or TSV cell is interpreted.
@@ -94,10 +97,22 @@ impl Dialect {
         let best = fits.iter().max_by_key(|fit| (fit.rank(), fit.columns()));
         let best = best.unwrap_or(&fits[0]);
 
+        // Let the reader report the missing field, together with the line that has it.
+        let fields_line = fits.iter().filter_map(|fit| fit.dialect.fields_line).min();
+        if !best.names_fields && fields_line.is_some() {
+            return Ok(Self {
+                fields_line,
+                ..best.dialect
+            });
+        }
+
         if !best.names_fields && !options.fixes_header() {
-            // With a single column, the title has hidden the delimiter.
-            let mut candidates = fits.iter().filter(|fit| best.columns() < 2 || fit.is(best));
-            if let Some(header) = candidates.find_map(|fit| fit.line_below_title(options)) {
+            // A title hides the delimiter if it contains none, or a different one.
+            let header_of = |fit: &Fit| {
+                let line = fit.line_below_title(options)?;
+                (best.columns() < 2 || fit.is(best) || best.is_ragged_at(line)).then_some(line)
+            };
+            if let Some(header) = fits.iter().find_map(header_of) {
                 let title = best.dialect.header_line;
                 return Err(Fault::Title { title, header });
             }
@@ -180,6 +195,7 @@ impl Fit {
             header_line: line,
             has_title: false,
             has_padding: false,
+            fields_line: None,
         };
         let rows_from = |line, trims| {
             let mut reader = RowReader::new(head, delimiter, quotes == Quotes::Enclose);
@@ -196,7 +212,9 @@ impl Fit {
             .filter(|row| options.fixes_header() || !row.is_empty());
         let mut rows: Vec<_> = rows.collect();
 
-        let position = header_position(&rows, options);
+        let position = rows.iter().position(|row| names_fields(row, options));
+        dialect.fields_line = position.map(|position| rows[position].place.line);
+        let position = position.filter(|position| is_header(&rows, *position, options));
         dialect.has_title = position > Some(0);
         rows.drain(..position.unwrap_or(0));
         rows.truncate(1 + ROWS_COMPARED);
@@ -223,6 +241,12 @@ impl Fit {
 
     fn columns(&self) -> usize {
         self.rows.first().map_or(0, |header| header.cells.len())
+    }
+
+    /// Returns whether the row on `line` differs in length from the header.
+    fn is_ragged_at(&self, line: u64) -> bool {
+        let row = self.rows.iter().find(|row| row.place.line == line);
+        row.is_some_and(|row| row.cells.len() != self.columns())
     }
 
     /// Returns a value that is greater for a delimiter that matches the file better.
@@ -263,9 +287,16 @@ impl Fit {
             return header.map(|row| row.place.line);
         }
 
-        if first.filled() > 1 || text.is_empty() {
+        if text.is_empty() {
             return None;
         }
+        // A title that contains the delimiter is recognised only above a wider table.
+        if first.filled() > 1 {
+            let is_wider = |row: &Row| row.cells.len() > self.columns();
+            let is_table = below.len() > 1 && below.iter().all(is_wider);
+            return (is_table && below[0].filled() > self.columns()).then(|| below[0].place.line);
+        }
+
         // Some programs leave the name of the first column empty.
         let width = |row: &Row| row.filled() + usize::from(row.cells[0].bytes.is_empty());
         let widest = below.iter().map(width).max().filter(|width| *width > 1)?;
@@ -277,19 +308,19 @@ impl Fit {
     }
 }
 
-/// Returns the index of the first of `rows` that names all the requested fields, provided that the
-/// rows before it are comments, or have fewer cells with text, as a title does.
-fn header_position(rows: &[Row], options: &ReadOptions<'_>) -> Option<usize> {
-    let names_fields = |row: &Row| {
-        let names = header_texts(row, options.is_verbatim).unwrap_or_default();
-        let is_named = |field: &&str| find_name(field, names.iter().map(AsRef::as_ref)).is_some();
-        !options.fields.is_empty() && options.fields.iter().all(is_named)
-    };
-    let position = rows.iter().position(names_fields)?;
+/// Returns whether fields were requested and `row` contains all their names.
+fn names_fields(row: &Row, options: &ReadOptions<'_>) -> bool {
+    let names = header_texts(row, options.is_verbatim).unwrap_or_default();
+    let is_named = |field: &&str| find_name(field, names.iter().map(AsRef::as_ref)).is_some();
+    !options.fields.is_empty() && options.fields.iter().all(is_named)
+}
 
+/// Returns whether the row at `position` can be taken as the header, because the rows before it are
+/// comments, or have fewer cells with text, as a title does.
+fn is_header(rows: &[Row], position: usize, options: &ReadOptions<'_>) -> bool {
     let is_title = |row: &Row| is_comment(row) || row.filled() < rows[position].filled();
     let may_skip = |row| !options.fixes_header() && is_title(row);
-    rows[..position].iter().all(may_skip).then_some(position)
+    rows[..position].iter().all(may_skip)
 }
 
 fn is_comment(row: &Row) -> bool {

@@ -15,6 +15,9 @@ pub(crate) enum Fault {
     /// The first row of a table, on the line `title`, is probably not its header.
     #[error("seems to have a title or a comment on line {title}, above a header on line {header}")]
     Title { title: u64, header: u64 },
+    /// The first row lacks a field that the user named, and the row on the line `header` has them all.
+    #[error("{why}, but line {header} does")]
+    FieldsBelow { why: String, header: u64 },
     #[error("is a table with more than one possible delimiter")]
     UnclearDelimiter(Vec<char>),
     #[error("has a cell that begins with a quote, which may or may not be part of its text")]

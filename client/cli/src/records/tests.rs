@@ -438,6 +438,65 @@ fn a_table_as_people_save_it_gives_the_records_of_the_clean_table() {
 }
 
 #[test]
+fn a_title_that_contains_a_delimiter_is_not_taken_for_the_header() {
+    for (file, header) in [
+        (
+            "Prices, January\ncode;name;price\n007;Pear;0,80\n012;Plum;0,35",
+            2,
+        ),
+        ("Prices, January\nShop, Oslo\n\ncode\tname\n007\tPear", 4),
+        ("Prices, January\ncode,name,price\n007,Pear,1", 2),
+    ] {
+        let fault = format!("a title or a comment on line 1, above a header on line {header}");
+        let found = read_as(file, None, &[]);
+        assert!(found[0].ends_with(&fault), "{found:?}");
+    }
+
+    // Another delimiter in every row is ordinary data, as long as the rows fit the header.
+    assert_eq!(
+        read_as("id,tags\n1,a;b\n2,c;d", None, &[]),
+        [
+            r#"2 {"id":"1","tags":"a;b"}"#,
+            r#"3 {"id":"2","tags":"c;d"}"#
+        ]
+    );
+}
+
+#[test]
+fn a_header_that_could_be_data_is_named_by_its_line() {
+    for (file, is_verbatim, line, record) in [
+        (
+            "Report,January\nid,n\n007,Pear",
+            false,
+            2,
+            r#"{"id":"007","n":"Pear"}"#,
+        ),
+        ("Guests\nid\nAnn", false, 2, r#"{"id":"Ann"}"#),
+        (
+            "a;b;c\nd;e;f\n\nid;n\n1;2",
+            false,
+            4,
+            r#"{"id":"1","n":"2"}"#,
+        ),
+        ("Title\nid;n\n1;2", true, 2, r#"{"id":"1","n":"2"}"#),
+    ] {
+        let mut options = ReadOptions {
+            fields: vec!["id"],
+            is_verbatim,
+            ..ReadOptions::default()
+        };
+        let found = records(file, &options);
+        assert!(
+            found[0].ends_with(&format!("but line {line} does")),
+            "{found:?}"
+        );
+
+        options.header_line = Some(line);
+        assert_eq!(records(file, &options), [record]);
+    }
+}
+
+#[test]
 fn spaces_stay_in_quotes_and_in_a_table_that_is_not_laid_out_with_them() {
     assert_eq!(
         read("id, \" a\"\n1, \" x, \"\"y\"\" \" \n"),

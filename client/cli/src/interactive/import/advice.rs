@@ -28,6 +28,8 @@ const PACKED: &str = "Unpack a compressed file first, and save a workbook as CSV
 const OTHER_FIELD: &str = "Name one of these fields, or a nested field by a path such as user.id. \
     If a table has its header further down, name that line with --header-line.";
 
+const TITLE: &str = "If a title is above the header, name the header's line with --header-line.";
+
 /// What part of the file was imported before an error. Determines whether a suggested command that
 /// reads the file differently could conflict with items already in the bucket.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -97,11 +99,12 @@ impl Advice {
                     .offer(&format!("If line {title} does")),
             ]
             .join("\n"),
+            Fault::FieldsBelow { header, .. } => self.with_header(*header).offer(&format!(
+                "If line {header} is the header, and the lines above it are a title"
+            )),
             Fault::UnclearDelimiter(delimiters) => self.for_delimiters(delimiters),
             Fault::UnclearQuote { has_tabs } => self.for_quotes(*has_tabs),
-            Fault::RowLength { cells, names } if cells < names => self
-                .changed(|import| import.records.allow_short_rows = true)
-                .offer("If rows omit their last cells, and the file is not cut off"),
+            Fault::RowLength { cells, names } if cells < names => self.for_short_rows(),
             Fault::RowLength { names: 1, .. } => self.for_single_name(has_items),
             Fault::Wrapped(arrays) => self.for_arrays(arrays),
             Fault::Unclosed | Fault::Continued => {
@@ -208,6 +211,20 @@ impl Advice {
         );
         let decoded = self.decoded(Some(WINDOWS_1252));
         decoded.offer_rereading(&purpose, imported == Imported::OtherText)
+    }
+
+    fn for_short_rows(&self) -> String {
+        let padding = self
+            .changed(|import| import.records.allow_short_rows = true)
+            .offer("If rows omit their last cells, and the file is not cut off");
+
+        // Unless an option confirms the header, it may be a title, and padding would hide that.
+        let records = &self.import.records;
+        let fields = [&records.pk_field, &records.sk_field, &records.value_field];
+        if records.header_line.is_some() || fields.iter().any(|field| field.is_some()) {
+            return padding;
+        }
+        format!("{TITLE}\n{padding}")
     }
 
     fn for_single_name(&self, has_items: bool) -> String {
@@ -453,4 +470,41 @@ fn jq_step(name: &str) -> String {
         return format!(".{name}");
     }
     format!(".{}", serde_json::Value::from(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        import: Import,
+    }
+
+    fn remedy(options: &str, fault: &Fault) -> String {
+        let command = Command::parse_from(format!("import in --pk p {options}").split(' '));
+        let advice = Advice::new(&command.import, ConnectionOptions::default());
+        advice.remedy(fault, Imported::Nothing).unwrap()
+    }
+
+    #[test]
+    fn a_short_row_is_blamed_on_a_title_first_unless_the_header_is_confirmed() {
+        let fault = Fault::RowLength { cells: 1, names: 2 };
+        assert!(remedy("--sk-row-number", &fault).starts_with(TITLE));
+        for options in ["--sk-field id", "--sk-row-number --header-line 1"] {
+            assert!(remedy(options, &fault).starts_with("If rows omit"));
+        }
+    }
+
+    #[test]
+    fn the_line_that_names_the_fields_is_suggested_as_the_header() {
+        let fault = Fault::FieldsBelow {
+            why: String::new(),
+            header: 3,
+        };
+        let hint = remedy("--sk-field id --verbatim", &fault);
+        assert!(hint.ends_with("id --header-line 3 --verbatim"), "{hint}");
+    }
 }

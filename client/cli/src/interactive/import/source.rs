@@ -44,7 +44,7 @@ pub(super) struct RecordOptions {
     #[arg(long, value_name = "CHARACTER", requires = "sort", value_parser = delimiter)]
     pub(super) delimiter: Option<u8>,
     /// The line of a table that names the fields; the lines above it are skipped [default: the
-    /// first row, or a row below a title that names the key fields]
+    /// first row, or a row below a shorter title that names the key fields]
     #[arg(long, value_name = "N", requires = "sort", value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) header_line: Option<u64>,
     /// Read a table exactly as it is: keep empty rows, spaces around names and cells, and the prefix
@@ -142,8 +142,7 @@ impl<'a> Source<'a> {
             return None;
         };
         let omissions = reader.omissions().join(", ");
-        (!omissions.is_empty())
-            .then(|| format!("left out, because --verbatim is not given: {omissions}"))
+        (!omissions.is_empty()).then(|| format!("left out: {omissions}"))
     }
 
     pub(super) fn read(&mut self) -> Result<Option<(Place, Line)>, ReadError> {
