@@ -199,9 +199,9 @@ export class LocalCopy extends EventTarget {
   entries(range?: LocalRange): Promise<[string, LocalItem][]>
   /**
    * Replaces the values of an item that the application has seen with `value`, which does not
-   * expire. These are the values of `basedOn`. By default, they are the values at the last read of
-   * the item, and an item that was never read is overwritten. A change that has arrived since goes
-   * to `merge`, or stays as a sibling, as if the device had been offline.
+   * expire. These are the values of `basedOn`. By default, they are the values that this object has
+   * last read or written, and an item that it has neither read nor written is overwritten. A change
+   * that has arrived since goes to `merge`, or stays as a sibling, as if the device had been offline.
    *
    * Pass `basedOn` if anything else, such as a `change` listener, may read the item between the
    * read and the edit. Several edits may be based on one item, and each then replaces the edit

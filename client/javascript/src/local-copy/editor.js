@@ -77,7 +77,7 @@ export class Editor {
       for (const [at, old] of (await step.records(keys)).entries()) {
         const [key, local] = edits[at]
         const read = (given.get(key) ?? bases.get(key))?.read
-        const isConcurrent = read && old.hasChangedSince(read, now)
+        const isConcurrent = read && old.hasChangedSince(read, now, this.#instance)
         const outcome = isConcurrent && old.mergedEdit(read, local, now, this.#merger(merges, old))
         if (isConcurrent && !outcome) continue
 
@@ -85,11 +85,12 @@ export class Editor {
         const record = outcome
           ? old.editedConcurrently(outcome, edit, now, { hasMerge })
           : old.edited(local, edit, now, { isUpdate: false, hasMerge })
-        const { changedAt } = step.store(old, record.with({ group }))
+        const writtenBy = outcome ? '' : this.#instance
+        const { changedAt } = step.store(old, record.with({ group }), { writtenBy })
         // After a concurrent edit, the application has seen more than the change before, but not
         // the result.
         const revision = outcome ? changedAt - 0.5 : step.revision
-        if (read) written.set(key, { values: local, expires: local.map(() => null), revision })
+        written.set(key, { values: local, expires: local.map(() => null), revision })
       }
 
       if (merges.missing.size) throw new Suspension(() => merges.run())
@@ -122,7 +123,8 @@ export class Editor {
 
       const options = { isUpdate: true, hasMerge: Boolean(this.#merge) }
       const record = old.edited(valuesOf(value), step.nextEdit(this.#instance), now, options)
-      return new Map([[key, step.store(old, record).read(now, step.revision)]])
+      const stored = step.store(old, record, { writtenBy: this.#instance })
+      return new Map([[key, stored.read(now, step.revision)]])
     })
   }
 

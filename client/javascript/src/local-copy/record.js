@@ -100,6 +100,8 @@ export class Record {
   group = 0
   /** The revision of the state in which `local` last changed. */
   changedAt = 0
+  /** The instance whose application has written `local` as it is now, if any. */
+  writtenBy = ''
 
   constructor(fields) {
     Object.assign(this, fields)
@@ -184,8 +186,12 @@ export class Record {
     return { values, expires: values.map((value) => this.expiryOf(value)), revision }
   }
 
-  hasChangedSince({ values, revision }, now) {
-    return values ? !same(this.shown(now), values) : this.changedAt > revision
+  /** Returns whether the item differs from what the application of `instance` has last seen. */
+  hasChangedSince({ values, revision }, now, instance) {
+    if (values) return !same(this.shown(now), values)
+    // The revision of a forgotten read may be too old, and must not make the instance's own write
+    // look unseen.
+    return this.changedAt > revision && this.writtenBy !== instance
   }
 
   /**

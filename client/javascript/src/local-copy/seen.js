@@ -1,4 +1,4 @@
-// What the application has read from a local copy, so that its edits replace nothing else.
+// What the application has read or written, so that its edits replace nothing else.
 //
 // The memory is bounded. The values of recent reads are kept, and of older reads only the revision
 // at which a range of keys was read. Forgetting errs on the safe side: it can make an edit keep a
@@ -21,7 +21,7 @@ import { sizeOf } from './record.js'
 /** The revision of keys that were never read. No change is newer, so an edit replaces all values. */
 const UNREAD = Infinity
 
-/** The application's last read of each item. */
+/** The application's last read of each item. Writing a value counts as reading it. */
 export class Seen {
   /** @type {Map<string, Read>} */
   #recent = new Map()

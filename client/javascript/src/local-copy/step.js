@@ -63,12 +63,14 @@ export class Step {
 
   /**
    * Replaces the record `old`, and returns `record` with the bookkeeping fields that it gets. It gets
-   * the next version if its base differs, or with `isRelisted`.
+   * the next version if its base differs, or with `isRelisted`. `writtenBy` is the instance whose edit
+   * has replaced all values.
    */
-  store(old, record, { isRelisted = false } = {}) {
+  store(old, record, { isRelisted = false, writtenBy = '' } = {}) {
     const { key, isUnsent } = record
     const hasNewValues = !same(record.local, old.local)
     const changedAt = hasNewValues ? this.revision : old.changedAt
+    if (!hasNewValues) writtenBy ||= old.writtenBy
     const version = isRelisted || !same(record.base, old.base) ? ++this.state.versions : old.version
     const keepsAValue = record.base.some((value) => old.base.includes(value))
     const firstVersion = keepsAValue ? old.firstVersion : version
@@ -78,10 +80,11 @@ export class Step {
         since: old.since || ++this.state.lastEdit,
         group,
         changedAt,
+        writtenBy,
         version,
         firstVersion,
       })
-      : record.with({ ...SETTLED, changedAt, version, firstVersion })
+      : record.with({ ...SETTLED, changedAt, writtenBy, version, firstVersion })
     this.state.unsent += isUnsent - old.isUnsent
 
     const hasNewDetails = record.expires !== old.expires || isUnsent !== old.isUnsent

@@ -31,8 +31,6 @@ def an_edit_keeps_a_value_that_arrived_after_its_read(user: User, kind) -> None:
     device.call("save", "deleted", None)
     device.call("save", "unchanged", "draft")
     device.call("setMany", dict.fromkeys(["many", "removed", "created", "unread"], "ann"))
-    arrive(device, {"unread": "bob again"})
-    device.call("save", "unread", "ann")
 
     both = dict.fromkeys(["set", "many", "created"], ["ann", "bob"])
     others = {"deleted": ["bob"], "unchanged": ["bob"], "removed": ["ann"], "unread": ["ann"]}
@@ -42,6 +40,37 @@ def an_edit_keeps_a_value_that_arrived_after_its_read(user: User, kind) -> None:
     arrive(device, {"later": "bob"})
     device.call("set", {"set": "chosen", "later": "ann"})
     assert device.sync() == user.items() == both | others | {"set": ["chosen"], "later": ["ann", "bob"]}
+
+
+@for_each_kind
+def an_edit_keeps_a_value_that_arrived_after_the_last_write_of_an_unread_item(user: User, kind) -> None:
+    device = kind(merge=None)
+    keys = ["set", "deleted", "many", "created"]
+    device.call("save", "set", "draft")
+    device.call("save", "created", None)
+    device.call("setMany", dict.fromkeys(["deleted", "many", "only ann"], "draft"))
+    device.call("count", 100)
+    assert device.call("sync", WAIT_SECONDS_MAX) is True
+
+    arrive(device, dict.fromkeys([*keys, "count", "untouched"], "bob"))
+    device.call("save", "set", "an")
+    device.call("save", "set", "ann")
+    device.call("save", "deleted", None)
+    device.call("setMany", dict.fromkeys(["many", "created", "count", "only ann", "untouched"], "ann"))
+
+    both = dict.fromkeys(["set", "many", "created", "count"], ["ann", "bob"])
+    assert device.sync() == user.items() == both | {"deleted": ["bob"], "only ann": ["ann"], "untouched": ["ann"]}
+
+
+@for_each_kind
+def the_last_write_of_an_unread_item_is_the_base_of_its_merge(user: User, kind) -> None:
+    device = kind()
+    device.call("save", "count", "100")
+    assert device.call("sync", WAIT_SECONDS_MAX) is True
+    arrive(device, {"count": "110"})
+    device.call("save", "count", "101")
+    assert device.sync() == user.items() == {"count": ["111"]}
+    assert device.call("observed")["merges"] == [["100", "101", "110"]]
 
 
 @for_each_kind
@@ -82,7 +111,7 @@ def an_edit_keeps_the_unsent_edit_of_another_tab(user: User, kind) -> None:
 
 
 @for_each_kind
-def a_read_still_counts_after_more_reads_than_a_copy_remembers(user: User, kind) -> None:
+def a_read_or_write_still_counts_after_more_reads_than_a_copy_remembers(user: User, kind) -> None:
     for other_reads in (5_100, 11_000):
         device = kind(merge=None)
         changed, same, listed = (f"{name} {other_reads}" for name in ("changed", "same", "listed"))
@@ -90,12 +119,16 @@ def a_read_still_counts_after_more_reads_than_a_copy_remembers(user: User, kind)
         device.call("read", changed)
         device.call("read", same)
         device.call("keys", {"prefix": "listed"})
+        written, rewritten = f"written {other_reads}", f"rewritten {other_reads}"
+        device.call("set", dict.fromkeys([written, rewritten], "draft"))
+        assert device.call("sync", WAIT_SECONDS_MAX) is True
 
-        arrive(device, {changed: "bob", listed: "bob"})
+        arrive(device, {changed: "bob", listed: "bob", written: "bob"})
         device.call("readMany", "other", other_reads)
-        device.call("set", dict.fromkeys([changed, same, listed], "ann"))
+        device.call("set", dict.fromkeys([changed, same, listed, written, rewritten], "ann"))
         entries = device.sync()
         assert [entries[key] for key in (changed, same, listed)] == [["ann", "bob"], ["ann"], ["ann", "bob"]]
+        assert [entries[written], entries[rewritten]] == [["ann", "bob"], ["ann"]]
 
 
 @in_a_browser

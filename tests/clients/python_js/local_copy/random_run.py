@@ -6,8 +6,8 @@ merged: each of its values is a single new word, and an edit removes all words t
 back: to snapshots (seeds 1, 5, …), or in place and without their knowledge (seeds 3, 7, …). With seeds 2, 6,
 …, the data moves to a new cluster without a loss, and later the devices meet an unrelated cluster.
 
-Edits are also saved long after their reads, pairs of items are set together, and a device's file is copied to a second
-device, which is then used beside the first.
+Edits are also saved long after their reads or without any read, pairs of items are set together, and a device's file is
+copied to a second device, which is then used beside the first.
 
 At the end, the devices and the server must have the same data, including every word that no device removed. Unless the
 server was rolled back, they must contain no removed word, the count must be exact, and no device may have received
@@ -40,6 +40,7 @@ WEIGHTS = {
     "open_form": 8,
     "save_forms": 6,
     "save_late": 5,
+    "save_unread": 5,
     "set_pair": 6,
     "change_phones": 5,
     "interrupt": 6,
@@ -138,10 +139,25 @@ class RandomRun:
         key = self.rng.choice(KEYS)
         seen = device.call("read", key)
         self.removed.update(other.call("edit", key, [self.new_word()], 0 if self.merges else 1))
-        for each in (other, device):
+        self.pass_on(other, device)
+        self.save(device, key, seen)
+
+    def save_unread(self, device: Device) -> None:
+        """Another device's edit arrives between two writes of a new item, which the writer never reads."""
+        other = self.rng.choice([other for other in self.devices if other is not device])
+        first = self.new_word()
+        key = f"unread {first}"
+        assert device.call("save", key, first) is None
+        self.pass_on(device, other)
+        self.removed.update(other.call("edit", key, [self.new_word()], 1))
+        self.pass_on(other, device)
+        self.removed.add(first)
+        assert device.call("save", key, self.new_word() if self.rng.random() < 0.7 else None) is None
+
+    def pass_on(self, sender: Device, receiver: Device) -> None:
+        for each in (sender, receiver):
             each.link.set_up(True)
             each.call("sync", 1)
-        self.save(device, key, seen)
 
     def save(self, device: Device, key: str, seen: list[str], form: str | None = None, tab: int = -1) -> None:
         """Counts on from the values that were `seen`, or replaces them with a new word."""

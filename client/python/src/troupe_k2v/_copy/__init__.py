@@ -11,7 +11,7 @@ client/local-copies.md explains the rules, which the JavaScript client shares. T
 The modules are:
 
 * `local_copy`, `merge_base` and `status`: the public API.
-* `seen`: what the application has read.
+* `seen`: what the application has read or written.
 * `record` and `receipt`: the rules for one item and for the receipt. Neither does any I/O.
 * `disk`, `step` and `state`: the SQLite file, one transaction on it, and the sync state stored with the items.
 * `stored`: lists and erases a user's files.

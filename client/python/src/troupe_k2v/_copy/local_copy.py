@@ -221,8 +221,8 @@ class LocalCopy:
         """Replaces the values of an item that the application has seen with `value`, which does not expire.
 
         These are the values of `based_on`, an item that this local copy has returned. By default, they are the values
-        at the last read of the item, and an item that was never read is overwritten. A change that has arrived since
-        goes to `merge`, or stays as a sibling, as if the device had been offline.
+        that this object has last read or written, and an item that it has neither read nor written is overwritten. A
+        change that has arrived since goes to `merge`, or stays as a sibling, as if the device had been offline.
 
         Pass `based_on` if anything else, such as `on_change` or another thread, may read the item between the read and
         the edit. Several edits may be based on one item, and each then replaces the edit before it.
@@ -261,7 +261,8 @@ class LocalCopy:
             now = self._expiry_time()
             local = values_of(change(self._item(record, record.read(now, step.state.item_changes))))
             edit = self._next_edit(step)
-            record = step.store(record, record.edited(local, edit, now, is_update=True, has_merge=bool(self._merge)))
+            edited = record.edited(local, edit, now, is_update=True, has_merge=bool(self._merge))
+            record = step.store(record, edited, written_by=self._instance)
         self._seen.note_edit(record.key, record.read(now, step.state.item_changes))
 
     def revert(self, sort_key: str) -> None:
@@ -368,7 +369,9 @@ class LocalCopy:
             with self._disk.step() as step:
                 records = [step.record(key) for key in edits]
                 stale = [
-                    (each, read) for each in records if (read := reads[each.key]) and each.has_changed_since(read, now)
+                    (each, read)
+                    for each in records
+                    if (read := reads[each.key]) and each.has_changed_since(read, now, self._instance)
                 ]
                 unmerged = [(record, read) for record, read in stale if merged_with.get(record.key) != record.local]
                 if not unmerged:
@@ -383,8 +386,7 @@ class LocalCopy:
                 merged_with[record.key] = record.local
 
         for key, read in written.items():
-            if reads[key]:
-                self._seen.note_edit(key, read)
+            self._seen.note_edit(key, read)
             if key in based_on:
                 based_on[key]._reads[0] = read
 
@@ -413,7 +415,8 @@ class LocalCopy:
             else:
                 continue
 
-            changed_at = step.store(old, replace(new, group=group) if group else new).changed_at
+            written_by = "" if old.key in outcomes else self._instance
+            changed_at = step.store(old, replace(new, group=group) if group else new, written_by=written_by).changed_at
             # After a concurrent edit, the application has seen more than the change before, but not the result.
             revision = changed_at - 0.5 if old.key in outcomes else max(changed_at, step.state.item_changes)
             written[old.key] = Read(values, [None] * len(values), revision)

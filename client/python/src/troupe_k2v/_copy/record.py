@@ -152,6 +152,8 @@ class Record:
     """The id that an unsent item shares with the items that must be sent together with it, or 0."""
     changed_at: int = 0
     """The value of `State.item_changes` after `local` last changed."""
+    written_by: str = ""
+    """The instance whose application has written `local` as it is now, if any."""
 
     @property
     def differs(self) -> bool:
@@ -206,8 +208,12 @@ class Record:
         shown = self.shown(now)
         return Read(shown, [*map(self.expiry_of, shown)], revision)
 
-    def has_changed_since(self, read: Read, now: float) -> bool:
-        return self.changed_at > read.revision if read.values is None else self.shown(now) != read.values
+    def has_changed_since(self, read: Read, now: float, instance: str) -> bool:
+        """Returns whether the item differs from what the application of `instance` has seen, which is `read`."""
+        if read.values is not None:
+            return self.shown(now) != read.values
+        # The revision of a forgotten read may be too old, and must not make the instance's own write look unseen.
+        return self.changed_at > read.revision and self.written_by != instance
 
     def merged_edit(self, read: Read, values: Values, now: float, merge: MergeValues | None) -> "Record | None":
         """Returns the outcome of an edit from `read` to `values`, when the item has changed since that read.

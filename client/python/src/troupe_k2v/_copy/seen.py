@@ -1,4 +1,4 @@
-"""What the application has read from a local copy, so that its edits replace nothing else.
+"""What the application has read from a local copy or written to it, so that its edits replace nothing else.
 
 The memory is bounded. The values of recent reads are kept, and of older reads only the revision at which a range of
 keys was read. Forgetting errs on the safe side: it can make an edit keep a value that the application has seen, but
@@ -16,7 +16,10 @@ from .step import KeyRange
 
 
 class Seen:
-    """The application's last read of each item. A *revision* is a value of `State.item_changes`. Thread-safe."""
+    """The application's last read of each item. Writing a value counts as reading it.
+
+    A *revision* is a value of `State.item_changes`. Thread-safe.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

@@ -110,10 +110,11 @@ class Step:
                     break
         return records
 
-    def store(self, old: Record, new: Record, *, is_relisted: bool = False) -> Record:
+    def store(self, old: Record, new: Record, *, is_relisted: bool = False, written_by: str = "") -> Record:
         """Replaces the record `old` with `new`, and returns `new` with the bookkeeping fields that this method sets.
 
-        `new` gets the next version if its base differs, or if `is_relisted` is set.
+        `new` gets the next version if its base differs, or if `is_relisted` is set. `written_by` is the instance whose
+        edit has replaced all values.
         """
         has_new_version = is_relisted or new.base != old.base
         self.state.versions += has_new_version
@@ -124,12 +125,11 @@ class Step:
         was_unsent = old.is_unsent
         is_unsent = new.is_unsent
         changed_at = old.changed_at if new.local == old.local else self.state.item_changes + 1
+        written_by = written_by or (old.written_by if new.local == old.local else "")
+        new = replace(new, changed_at=changed_at, written_by=written_by, version=version, first_version=first_version)
         if is_unsent:
             since = old.since or self.next_edit_number()
-            group = new.group or old.group
-            new = replace(
-                new, since=since, group=group, changed_at=changed_at, version=version, first_version=first_version
-            )
+            new = replace(new, since=since, group=new.group or old.group)
         else:
             new = replace(
                 new,
@@ -141,9 +141,6 @@ class Step:
                 expects_merge=False,
                 edits=[],
                 group=0,
-                changed_at=changed_at,
-                version=version,
-                first_version=first_version,
             )
         self.state.unsent += is_unsent - was_unsent
 
