@@ -177,7 +177,12 @@ fn two_nodes_with_damage_to_different_rows_of_one_shard_repair_themselves() {
         wait_for_metrics(&meta(&cluster, at), &[(ALARM, 1)]);
     }
     cluster.start_node_unawaited(0);
-    (1..3).for_each(|at| check_repaired(&mut cluster, at));
+    for at in 1..3 {
+        wait_until_repaired(&meta(&cluster, at), 1);
+        // One more item records the time of the possible loss, for restores.
+        cluster.wait_for_gauge(at, "items", (PARTITIONS * ITEMS_PER_PARTITION) as u64 + 1);
+        cluster.wait_until_it_responds(at);
+    }
     cluster.stop(0);
     check_all_items(&cluster);
 }
