@@ -41,7 +41,7 @@ fn try_watch(client: &Client, query: &[(&str, &str)]) -> Option<Subscriber> {
 
 /// Nested prefixes, so that all these users can read one partition.
 fn many_users(app: &Client, count: usize) -> (Vec<Client>, String) {
-    let prefix = |length| "e".repeat(length);
+    let prefix = |length| "e/".repeat(length);
     (
         (1..=count)
             .map(|length| delegate(app, &json!({ "prefix": prefix(length) })))

@@ -20,6 +20,9 @@ use std::time::Duration;
 
 const WIRE_VERSION: u8 = 12;
 
+/// The newest format version that the peer claims to support. A new cluster rejects older peers.
+const NEWEST_VERSION: u8 = 13;
+
 /// What comes before the 32 bytes of an Ed25519 key (RFC 8410).
 const PUBLIC_KEY_PREFIX: &str = "302a300506032b6570032100";
 const PRIVATE_KEY_PREFIX: &str = "302e020100300506032b657004220420";
@@ -107,7 +110,7 @@ impl RawPeer {
         let mut proof = Hmac::<Sha256>::new_from_slice(secret).expect("a key of any length");
         proof.update(b"troupe rpc dialer");
         proof.update(&session);
-        let mut hello = vec![0, WIRE_VERSION, WIRE_VERSION];
+        let mut hello = vec![0, WIRE_VERSION, NEWEST_VERSION];
         hello.extend_from_slice(&proof.finalize().into_bytes());
         match cluster {
             Some(cluster) => hello.extend([&[1][..], &cluster].concat()),
