@@ -20,7 +20,7 @@ use std::time::Duration;
 
 const WIRE_VERSION: u8 = 12;
 
-/// The newest format version that the peer claims to support. A new cluster rejects older peers.
+/// The format version of the frames after the hello. A new cluster rejects peers without it.
 const NEWEST_VERSION: u8 = 13;
 
 /// What comes before the 32 bytes of an Ed25519 key (RFC 8410).
@@ -129,13 +129,17 @@ impl RawPeer {
         ]);
         hello.extend_from_slice(addr.as_bytes());
         hello.extend([0, 0, 0, 0, 0]);
-        self.say(&hello);
+        self.send_frame(WIRE_VERSION, &hello);
     }
 
     /// Sends a frame with this content.
     pub fn say(&mut self, message: &[u8]) {
+        self.send_frame(NEWEST_VERSION, message);
+    }
+
+    fn send_frame(&mut self, version: u8, message: &[u8]) {
         let length = u32::try_from(message.len() + 1).expect("a short frame");
-        self.write(&[&length.to_be_bytes()[..], &[WIRE_VERSION], message].concat());
+        self.write(&[&length.to_be_bytes()[..], &[version], message].concat());
     }
 
     /// Sends these bytes. The node may have disconnected already.
