@@ -210,25 +210,25 @@ fn a_later_grant_only_narrows_an_earlier_one() {
     for (earlier, later, left) in [
         (
             grant(true, true, ""),
-            grant(true, false, "a"),
-            Some(grant(true, false, "a")),
+            grant(true, false, "a/"),
+            Some(grant(true, false, "a/")),
         ),
         (
-            grant(true, false, "ab"),
-            grant(true, true, "a"),
-            Some(grant(true, false, "ab")),
+            grant(true, false, "a/b/"),
+            grant(true, true, "a/"),
+            Some(grant(true, false, "a/b/")),
         ),
         (
-            grant(true, false, "a"),
-            grant(true, false, "ab"),
-            Some(grant(true, false, "ab")),
+            grant(true, false, "a/"),
+            grant(true, false, "a/b/"),
+            Some(grant(true, false, "a/b/")),
         ),
         (
-            grant(true, false, "a"),
+            grant(true, false, "a/"),
             grant(true, false, ""),
-            Some(grant(true, false, "a")),
+            Some(grant(true, false, "a/")),
         ),
-        (grant(true, false, "a"), grant(true, true, "b"), None),
+        (grant(true, false, "a/"), grant(true, true, "b/"), None),
         (
             grant(true, true, ""),
             GrantEntry {
