@@ -246,6 +246,7 @@ mod tests {
         for bucket in (0..DENIAL_SERIES_MAX + 7).chain([0]) {
             denials.count("unsigned", "-", &bucket.to_string());
         }
+        out.shows_names = true;
         denials.write(&mut out);
         let text = out.into_text();
         assert!(
