@@ -283,7 +283,7 @@ COPY_SEEN_BYTES_MAX = 8 << 20
 """The maximum total size of the values that a `LocalCopy` remembers from reads, in base64."""
 
 COPY_SEEN_SPANS_MAX = 10_000
-"""The number of key ranges for which a `LocalCopy` remembers when they were read. Beyond it, neighbours are joined."""
+"""The number of key ranges for which a `LocalCopy` remembers the last read. If exceeded, ranges are joined."""
 
 COPY_LARGE_ITEM_BYTES = 64 << 10
 """A `LocalCopy` sends an item larger than this (in base64) in a batch of its own, because a proxy may reject it."""

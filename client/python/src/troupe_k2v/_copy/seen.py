@@ -40,7 +40,7 @@ class Seen:
             return Read([] if listed_at > self._forgotten_upto else None, [], listed_at)
 
     def note_read(self, key: str, read: Read) -> None:
-        """Records a read of the item `key`, unless it was overtaken by a later read or edit."""
+        """Records a read of the item `key`, unless a later read or edit has finished first."""
         with self._lock:
             known = self._recent.get(key)
             if not known or known.revision <= read.revision:
