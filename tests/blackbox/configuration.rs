@@ -62,7 +62,7 @@ fn a_huge_duration_means_never() {
         "TROUPE_SLOW_REQUEST_MS",
     ];
     let node = Node::dev_in(Home::new(), &names.map(|name| (name, most.as_str())));
-    node.client().put("pk", "sk", None, [b'v']).expect(204);
+    node.client().put("pk", "sk", None, *b"v").expect(204);
 }
 
 #[test]
