@@ -1,0 +1,1 @@
+//! A copy of a user's data in SQLite that works offline and syncs with Troupe.
