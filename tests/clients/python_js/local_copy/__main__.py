@@ -3,9 +3,9 @@
     python -m local_copy TROUPE PACKAGE NODES TRIAL...
 
 PACKAGE is the directory of the JavaScript client. Each TRIAL selects what to run: SEED or SEED:STEPS for random_run.py,
-the name of a scenario in *scenarios.py, `scenarios` for all scenarios, `sample` for the scenarios that CI runs, or
-`benchmark` or `benchmark:ITEMS` for benchmark.py. A seed determines the steps, but which request gets a fault also
-depends on timing.
+prefix:SEED or prefix:SEED:STEPS for prefix_run.py, the name of a scenario or of its module, `scenarios` for all
+scenarios, `sample` for the scenarios that CI runs, or `benchmark` or `benchmark:ITEMS` for benchmark.py. A seed
+determines the steps, but which request gets a fault also depends on timing.
 """
 
 import shutil
@@ -19,7 +19,7 @@ from pathlib import Path
 
 from playwright.sync_api import sync_playwright
 
-from . import benchmark, catalogue, random_run
+from . import benchmark, catalogue, prefix_run, random_run
 from .devices import BrowserDevice, PythonDevice, serve_page
 from .store import ProxyLink, Store, User
 
@@ -49,6 +49,9 @@ def main(troupe: str, package: str, nodes: str, *trials: str) -> None:
         for trial in trials:
             if trial[0].isdigit():
                 run("random_run", random_run.play, "python", "javascript", *map(int, trial.split(":")))
+                continue
+            if trial.startswith("prefix:"):
+                run("prefix_run", prefix_run.play, "python", "javascript", *map(int, trial.split(":")[1:]))
                 continue
             if trial.startswith("benchmark"):
                 measure = partial(benchmark.measure, playwright.chromium, page_url)

@@ -14,6 +14,9 @@ PAGE = HERE.parents[2] / "vectors/behaviours.md"
 HEADING = "\n## The behaviours of a local copy\n"
 
 LANGUAGES = {"python": "Python", "javascript": "JavaScript"}
+PREFIX_MODULES = ("prefix_scenarios", "listing_scenarios", "index_scenarios", "move_scenarios")
+PREFIX_LANGUAGES: set[str] = set()
+"""The languages that implement what `PREFIX_MODULES` test. The trial `scenarios` skips the others."""
 REAL = "real"
 SIMULATED = "simulated"
 
@@ -55,10 +58,14 @@ def in_python(function):
 
 
 def select(trial: str, world: str) -> list[Scenario]:
-    """Returns the scenarios that `trial` selects: `scenarios` (all that run in `world`), `sample`, or one name."""
+    """Returns the scenarios that `trial` selects: `scenarios` (all that run in `world`), `sample`, one name, or
+    the name of a module."""
     scenarios = _load()
+    runnable = [scenario for scenario in scenarios.values() if world in scenario.worlds]
     if trial == "scenarios":
-        return [scenario for scenario in scenarios.values() if world in scenario.worlds]
+        return [_implemented(scenario) for scenario in runnable]
+    if trial.endswith("_scenarios"):
+        return [scenario for scenario in runnable if scenario.function.__module__.endswith(f".{trial}")]
     return [scenarios[name] for name in (SAMPLE if trial == "sample" else [trial])]
 
 
@@ -77,6 +84,12 @@ def check() -> None:
             gaps.append("Only in long CI")
         for gap in gaps:
             assert re.search(rf"{gap}: \S", listed[name]), f"{PAGE} must give `{name}` a reason, after `{gap}:`"
+
+
+def _implemented(scenario: Scenario) -> Scenario:
+    if not scenario.function.__module__.endswith(PREFIX_MODULES):
+        return scenario
+    return scenario._replace(casts=[cast for cast in scenario.casts if {*cast} <= PREFIX_LANGUAGES])
 
 
 def _load() -> dict[str, Scenario]:

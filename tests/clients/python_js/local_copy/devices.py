@@ -13,6 +13,7 @@ from pathlib import Path
 import proxy
 from cluster import BUCKET
 from playwright.sync_api import Browser, Error
+from troupe_k2v import Partition
 
 from .device import file_of
 from .store import WAIT_SECONDS_MAX, User
@@ -20,10 +21,14 @@ from .store import WAIT_SECONDS_MAX, User
 HERE = Path(__file__).parent
 CREDENTIALS = {}
 """By the name of a device, or DEVICE/TAB, the function that issues its credentials."""
+COPY_OPTIONS = ("prefix", "include", "newestFirst", "indexes")
 
 
 class Device:
-    """Its disk outlasts its tabs. A tab of a Python device is a process. The options are `merge` and `limits`."""
+    """Its disk outlasts its tabs. A tab of a Python device is a process.
+
+    The options are `merge`, `limits`, and those of `COPY_OPTIONS`, which the function `open` of the device gets.
+    """
 
     def __init__(self, user: User, options: dict) -> None:
         self.user = user
@@ -31,6 +36,7 @@ class Device:
         self.link = user.link_kind(user)
         self.merge = options.get("merge", "words")
         self.limits = options.get("limits", {})
+        self.options = {name: options[name] for name in COPY_OPTIONS if name in options}
         self.tabs = []
         CREDENTIALS[self.name] = lambda: user.credentials(**self.limits)
         user.cleanup.callback(self.end)
@@ -47,11 +53,17 @@ class Device:
         issuer = f"{self.name}/{secrets.token_hex(4)}"
         CREDENTIALS[issuer] = credentials or CREDENTIALS[self.name]
         merge = None if is_viewer else self.merge
-        return self.call("open", issuer, bucket, self.user.partition.key, merge, signed_in, tab=tab)
+        options = [self.options] if self.options else []
+        return self.call("open", issuer, bucket, self.user.partition.key, merge, signed_in, *options, tab=tab)
+
+    def call_in(self, partition: Partition, name: str, *arguments, tab: int = -1):
+        """Makes a call in one partition of a local copy of a prefix."""
+        self.run(self.tabs[tab], "use", (partition.key,))
+        return self.call(name, *arguments, tab=tab)
 
     def call(self, name: str, *arguments, tab: int = -1):
         result = self.run(self.tabs[tab], name, arguments)
-        if name not in ("status", "entries", "observed", "lists"):
+        if name not in ("status", "entries", "observed", "lists", "everything", "query"):
             self.user.log.append(f"{self.name}[{tab}] {name} {arguments if name != 'open' else ''} {result}"[:200])
         return result
 
@@ -60,7 +72,7 @@ class Device:
         result = self.call("sync", WAIT_SECONDS_MAX)
         status = self.call("status")
         assert result == ("Unsent" if status["refused"] else True), f"{self.name} syncs with {result}: {status}"
-        return self.call("entries")
+        return self.call("everything" if "prefix" in self.options else "entries")
 
     def copy_to(self, other: "Device") -> "Device":
         """Replaces the disk of `other` with this device's, as moving to a new phone does. Returns `other`, offline."""
@@ -84,7 +96,7 @@ class Device:
 class PythonDevice(Device):
     def __init__(self, user: User, folder: Path, url: str, options: dict) -> None:
         self.folder = Path(tempfile.mkdtemp(dir=folder))
-        self.file = file_of(self.folder, "ann", user.partition.key)
+        self.file = file_of(self.folder, "ann", options.get("prefix", user.partition.key))
         self.url = url
         super().__init__(user, options)
 

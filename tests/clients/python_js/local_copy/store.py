@@ -160,6 +160,13 @@ class User:
         self.prefix = f"u/{secrets.token_hex(4)}/"
         self.partition = store.bucket[f"{self.prefix}notes"]
         self.log: list[str] = []
+        self.albums: dict[str, Partition] = {}
+        """The partitions that `album` has returned, by key."""
+
+    def album(self, name: str) -> Partition:
+        """Returns one of the partitions that a local copy of the prefix covers."""
+        key = self.prefix + name
+        return self.albums.setdefault(key, self.store.bucket[key])
 
     def credentials(self, **limits) -> dict:
         key = self.store.bucket.delegate(**{"prefix": self.prefix, "expires_in": 3600, "write": True, **limits})
@@ -169,8 +176,13 @@ class User:
             "sessionToken": key.session_token,
         }
 
-    def items(self) -> dict[str, list[str]]:
-        items = (item for item in self.partition.items() if not item.sort_key.startswith("~copy/"))
+    def everything(self) -> dict[str, dict[str, list[str]]]:
+        """Returns the items of each album that has any."""
+        return {key: items for key, album in self.albums.items() if (items := self.items(album))}
+
+    def items(self, partition: Partition | None = None) -> dict[str, list[str]]:
+        partition = self.partition if partition is None else partition
+        items = (item for item in partition.items() if not item.sort_key.startswith("~copy/"))
         return {item.sort_key: sorted(value.decode() for value in item.values) for item in items}
 
     def await_collection(self) -> None:
@@ -243,7 +255,7 @@ class Link:
             self.requests += 1
             time.sleep(self.delay)
         if "watch" in path and content:
-            self.watched.append(set(json.loads(content)["partitions"]))
+            self.watched.append(set(json.loads(content).get("partitions", [])))
 
         fault = "pass"
         is_write = method == "POST" and "stamp=" in path and "transact" not in path

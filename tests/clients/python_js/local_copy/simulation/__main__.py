@@ -3,8 +3,9 @@
     python -m local_copy.simulation PACKAGE TRIAL...
 
 PACKAGE is the directory of the JavaScript client. Each TRIAL selects what to run: `scenarios` for all scenarios, the
-name of a scenario, or SEED or SEED:STEPS for random_run.py. Adding `python` or `javascript` skips the scenarios that
-use only the other language.
+name of a scenario or of its module, SEED or SEED:STEPS for random_run.py, or prefix:SEED or prefix:SEED:STEPS for
+prefix_run.py. Adding `python` or `javascript` skips the scenarios that use only the other language, and gives
+prefix_run.py only such devices.
 """
 
 import os
@@ -19,7 +20,7 @@ import zlib
 from contextlib import ExitStack
 from pathlib import Path
 
-from .. import catalogue, random_run
+from .. import catalogue, prefix_run, random_run
 from ..store import User
 from . import audit, clock, python_device
 from .browser_device import Browser, SimulatedBrowser
@@ -41,6 +42,9 @@ def main(package: str, *trials: str) -> None:
         for trial in trials:
             if trial[0].isdigit():
                 run(browser, Path(folder), random_run.play, ["python", "javascript", *map(int, trial.split(":"))])
+            elif trial.startswith("prefix:"):
+                kinds = [max(languages), min(languages)]
+                run(browser, Path(folder), prefix_run.play, [*kinds, *map(int, trial.split(":")[1:])])
             elif trial not in languages:
                 for scenario in catalogue.select(trial, catalogue.SIMULATED):
                     for kinds in scenario.casts:
@@ -65,7 +69,7 @@ def run(browser: Browser, folder: Path, trial, arguments: list) -> None:
     LINKS.clear()
 
     # In the random run, a tab's steps take time, so that its tasks overtake each other.
-    disk_ms = 2 if trial is random_run.play else 0
+    disk_ms = 2 if trial in (random_run.play, prefix_run.play) else 0
     user = User(Store(), ExitStack(), SimulatedLink)
     kinds = {
         "python": lambda user=user, **options: SimulatedPython(user, folder, "", options),

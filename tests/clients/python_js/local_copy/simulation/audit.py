@@ -21,7 +21,9 @@ def check(exchanges: list[Exchange]) -> None:
             assert contents.setdefault(batch_id, exchange.body) == exchange.body, "two batches have one id"
 
     for exchange in exchanges:
-        if "watch" in exchange.query:
+        if "watch" in exchange.query and exchange.body.get("tags"):
+            assert exchange.body.keys() <= {"prefix", "tags", "lastEventId"}, "a node refuses this tag watch"
+        elif "watch" in exchange.query:
             assert exchange.body["prune"], "a watch would take an expired cursor for a loss"
 
 

@@ -18,6 +18,7 @@ VALUE_BYTES_MAX = 2**20
 IDEMPOTENCY_KEY_SECONDS = 1200
 EXPIRY_REPORTED_AFTER_SECONDS = 2
 ITEMS_PER_EVENT_ID = 64
+AFTER_ALL_KEYS = "\U0010ffff"
 
 _serials = itertools.count(1)
 """They number writes and values. None is used again after a rollback."""
@@ -81,6 +82,13 @@ class Partition:
     """A cursor before this serial has expired."""
     collected_keys: list[str] = field(default_factory=list)
     next_expiry: float = math.inf
+    changed: int = 0
+    """The serial of the last write or reported expiry."""
+
+    def digest(self) -> list[int] | None:
+        """Returns what a tag is derived from, or `None` if the partition has no value and is not listed."""
+        values = sum(len(row.live()) for row in self.rows.values())
+        return [values, *sorted(each.dot for row in self.rows.values() for each in row.siblings)] if values else None
 
     def stamp(self) -> str:
         return f"stamp:{self.history[-1]}"
@@ -93,6 +101,7 @@ class Partition:
             self.history.append(next(_serials))
             self.rows[write["sk"]] = self.row(write["sk"]).written(write, self.history[-1])
             self.next_expiry = min(self.next_expiry, write.get("expires") or math.inf)
+            self.changed = self.history[-1]
 
     def report_expiries(self) -> None:
         """Reads and conditions see an expiry at once, and watches only after this."""
@@ -149,8 +158,11 @@ class Partition:
         for key, value in values.items():
             self.set(key, value, expires_at)
 
-    def delete(self, key: str) -> None:
-        self.set(key, None)
+    def delete(self, key: str, token: str | None = None) -> None:
+        if token:
+            self.insert(key, None, token)
+        else:
+            self.set(key, None)
 
     def delete_range(self, prefix: str = "", all: bool = False) -> None:
         self.set_many(dict.fromkeys(self.keys(prefix)))
@@ -272,13 +284,19 @@ class Bucket:
 
 
 class Feed:
-    """One partition of a watch. An event id is `cursor:PARTITION:SERIAL.stamp:SERIAL`."""
+    """One partition of a watch. An event id is `cursor:PARTITION:SERIAL.stamp:SERIAL`.
 
-    def __init__(self, partition: Partition, event_id: str | None) -> None:
+    During a listing in reverse, the first serial is followed by `~` and the last sort key that was sent, in hex.
+    """
+
+    def __init__(self, partition: Partition, event_id: str | None, *, reverse: bool = False) -> None:
         self._partition = partition
+        self._reverse = reverse
         parts = event_id.split(".") if event_id else []
         cursors = [part for part in parts if part.startswith(self._cursor_prefix())]
-        self._serial = int(cursors[0].rpartition(":")[2]) if cursors else 0
+        serial, is_listing, last_key = (cursors[0] if cursors else "0").rpartition(":")[2].partition("~")
+        self._serial = int(serial)
+        self._listed_from = bytes.fromhex(last_key).decode() if is_listing else None
 
         # Each stamp belongs to the cursor before it.
         stamps = []
@@ -302,13 +320,14 @@ class Feed:
 
     def catch_up(self, may_prune: bool) -> list[str]:
         if not self._reset and self._serial >= self._partition.collected:
-            return self.changes()
+            return [*self._rest_of_listing(), *self.changes()]
         if not self._reset and may_prune:
-            return self._changes_with_prunes()
+            return [*self._rest_of_listing(), *self._changes_with_prunes()]
 
-        self._serial = 0
+        self._serial = self._partition.history[-1] if self._reverse else 0
+        self._listed_from = AFTER_ALL_KEYS if self._reverse else None
         reset = {"pk": self._partition.key, "reason": self._reset or "expired", "foreign": self._is_foreign}
-        return [event("reset", reset, self.event_id()), *self.changes(with_tombstones=False)]
+        return [event("reset", reset, self.event_id()), *self._rest_of_listing(), *self.changes(with_tombstones=False)]
 
     def changes(self, *, with_tombstones: bool = True) -> list[str]:
         """The stamp comes before the items, and the cursor after them."""
@@ -323,7 +342,20 @@ class Feed:
         return events
 
     def event_id(self) -> str:
-        return f"{self._cursor_prefix()}{self._serial}.{self._partition.stamp()}"
+        listing = "" if self._listed_from is None else f"~{self._listed_from.encode().hex()}"
+        return f"{self._cursor_prefix()}{self._serial}{listing}.{self._partition.stamp()}"
+
+    def _rest_of_listing(self) -> list[str]:
+        if self._listed_from is None:
+            return []
+        keys = [key for key in self._partition.keys(reverse=True) if key < self._listed_from]
+        events = [f"id: {self.event_id()}\n\n"]
+        for first in range(0, len(keys), ITEMS_PER_EVENT_ID):
+            group = keys[first : first + ITEMS_PER_EVENT_ID]
+            self._listed_from = group[-1]
+            events += [*(self._item(key, self._partition.row(key)) for key in group), f"id: {self.event_id()}\n\n"]
+        self._listed_from = None
+        return events
 
     def _changes_with_prunes(self) -> list[str]:
         events = [f"id: {self.event_id()}\n\n", *(self._item(*each) for each in self._changed_rows())]
@@ -357,6 +389,11 @@ class Store:
         self.bucket = Bucket()
         self.starts = 0
         """A watch ends when this changes."""
+        self.cluster = self._former_cluster = "first"
+        """Keys the tags."""
+        self.rollbacks = 0
+        self.disagreement_odds = 0.0
+        """The probability that the replicas of a partition disagree while its tag is listed."""
         self.has_cors_rule = True
         self._image: dict[str, Partition] = {}
         self._former: dict[str, dict] = {}
@@ -368,6 +405,7 @@ class Store:
         for key, partition in self.bucket.partitions.items():
             partition.go_back_to(self._image.get(key, Partition(key)))
         self.bucket.outcomes.clear()
+        self.rollbacks += 1
         self.restart(0)
 
     def restore(self) -> None:
@@ -376,18 +414,21 @@ class Store:
 
     def restore_into_new_cluster(self) -> None:
         self.restore()
+        self.cluster += "-restored"
         for partition in self.bucket.partitions.values():
             partition.rewrite()
 
     def replace_cluster(self) -> None:
         self._former = {key: {**vars(partition)} for key, partition in self.bucket.partitions.items()}
+        self._former_cluster, self.cluster = self.cluster, f"other{next(_serials)}"
         for key, partition in self.bucket.partitions.items():
             vars(partition).update(vars(Partition(key, history=[next(_serials)])))
         self.restart(0)
 
     def bring_back_cluster(self) -> None:
-        for key, fields in self._former.items():
-            vars(self.bucket[key]).update(fields)
+        self.cluster = self._former_cluster
+        for key, partition in self.bucket.partitions.items():
+            vars(partition).update(self._former.get(key, vars(Partition(key))))
         self.restart(0)
 
     def restart(self, _: int) -> None:

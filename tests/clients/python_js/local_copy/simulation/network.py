@@ -9,6 +9,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 from ..store import Link, User
 from . import clock
 from .model import Feed, Refusal, event, unix_time
+from .tag_feed import TagFeed
 
 LATENCY_SECONDS = 0.005
 COMMENT_INTERVAL_SECONDS = 15
@@ -110,8 +111,9 @@ class SimulatedLink(Link):
         return [f"http://{host}"]
 
     def open_watches(self) -> list[list[str]]:
-        """The partitions of each."""
-        return [sorted(each.body["partitions"]) for each in self.record if "watch" in each.query and each.is_open]
+        """Returns the partitions of each open watch, or the prefix of a tag watch."""
+        bodies = [each.body for each in self.record if "watch" in each.query and each.is_open]
+        return [sorted(body.get("partitions") or [body["prefix"]]) for body in bodies]
 
     def cut_streams(self) -> None:
         for exchange in self.record:
@@ -181,7 +183,8 @@ class SimulatedLink(Link):
     def _watch(self, exchange: Exchange) -> None:
         bucket = self.store.bucket
         grant = bucket.grants[exchange.key_id]
-        keys = exchange.body["partitions"]
+        body = exchange.body
+        keys = [body["prefix"]] if body.get("tags") else body["partitions"]
         assert len(keys) == len({*keys}) <= 64, f"a node refuses to watch {keys}"
         try:
             for key in keys:
@@ -190,8 +193,11 @@ class SimulatedLink(Link):
             return exchange.answer(refusal.status, refusal.body)
 
         exchange.begin(200, {"content-type": "text/event-stream"})
-        feeds = [Feed(bucket[key], exchange.body.get("lastEventId")) for key in keys]
-        events = [each for feed in feeds for each in feed.catch_up(exchange.body.get("prune", False))]
+        if body.get("tags"):
+            feeds = [TagFeed(self.store, body["prefix"], body.get("lastEventId"))]
+        else:
+            feeds = [Feed(bucket[key], body.get("lastEventId"), reverse=body.get("reverse", False)) for key in keys]
+        events = [each for feed in feeds for each in feed.catch_up(body.get("prune", False))]
         if exchange.fault == "cut":
             self._emit(exchange, [": open\n\n", *events[:-1]])
             return exchange.break_off()

@@ -1,0 +1,183 @@
+"""Scenarios for `move`, which must never lose its record."""
+
+import itertools
+import time
+
+from .catalogue import for_each_kind
+from .devices import Device
+from .store import User, wait_until
+
+LONG_KEY = "k" * 1025
+
+
+def holders(user: User, value: str) -> list[list[str]]:
+    """Returns the keys of the server's items that have `value`."""
+    everything = user.everything()
+    return sorted([pk, sk] for pk, items in everything.items() for sk, values in items.items() if value in values)
+
+
+def sync_offline_devices(*devices: Device) -> None:
+    for device in devices:
+        device.link.set_up(True)
+        device.sync()
+
+
+@for_each_kind
+def a_move_within_a_partition_takes_all_siblings_along(user: User, kind) -> None:
+    user.partition.insert("inbox/1", "tea")
+    user.partition.insert("inbox/1", "milk")
+    user.partition.set("inbox/2", "rice")
+    device = kind(merge=None)
+    device.sync()
+    device.link.set_up(False)
+    device.call("move", "inbox/1", "archive/1")
+    device.call("move", "inbox/2", "inbox/2")
+    assert device.call("move", "missing", "inbox/2") == "NoSuchKey"
+    assert device.call("move", "inbox/2", "~copy/2") == "InvalidRequest"
+    moved = {"archive/1": ["milk", "tea"], "inbox/2": ["rice"]}
+    assert device.call("entries") == moved
+
+    device.link.set_up(True)
+    assert device.sync() == user.items() == moved
+
+
+@for_each_kind
+def a_move_between_partitions_outlasts_a_fault_and_a_kill_at_each_write(user: User, kind) -> None:
+    source, target = user.album("source"), user.album("target")
+    device = kind(prefix=user.prefix)
+    for fault, faulty_write in itertools.product(["reset", "lose", "late"], [0, 1]):
+        value = f"{fault}{faulty_write}"
+        source.set(value, value)
+        device.sync()
+        writes = itertools.count()
+
+        def inject(_: bytes, fault=fault, faulty_write=faulty_write, writes=writes) -> str | None:
+            if next(writes) != faulty_write:
+                return None
+            device.link.set_up(False)
+            return fault
+
+        device.link.write_fault = inject
+        device.call("move", [source.key, value], [target.key, value])
+        wait_until("the fault is injected", lambda: not device.link.is_up)
+        device.restart()
+        assert holders(user, value)
+        assert value not in device.call("everything").get(source.key, {})
+
+        device.link.releases_after_cancelling = True
+        device.link.set_up(True)
+        assert device.sync() == user.everything()
+        assert holders(user, value) == [[target.key, value]]
+
+
+@for_each_kind
+def a_move_outlasts_a_kill_at_any_moment(user: User, kind) -> None:
+    source, target = user.album("2025"), user.album("2024")
+    device = kind(prefix=user.prefix, include=["2025"])
+    for moment in range(12):
+        value = f"{moment}"
+        source.set(value, value)
+        device.sync()
+        device.call("move", [source.key, value], [target.key, value])
+        time.sleep(moment * 0.01)
+        device.link.set_up(False)
+        device.restart()
+        assert holders(user, value)
+
+        device.link.set_up(True)
+        device.sync()
+        assert holders(user, value) == [[target.key, value]]
+
+
+@for_each_kind
+def the_source_of_a_move_stays_while_its_target_is_rejected(user: User, kind) -> None:
+    source, target = user.album("source"), user.album("target")
+    source.set_many({"1": "cake", "2": "tea"})
+    device = kind(prefix=user.prefix)
+    device.sync()
+    device.call("move", [source.key, "1"], [target.key, LONG_KEY])
+    device.call("move", [source.key, "2"], [target.key, f"{LONG_KEY}2"])
+    device.call_in(source, "set", {"3": "unrelated"})
+    device.sync()
+    device.restart()
+    device.sync()
+    assert user.everything() == {source.key: {"1": ["cake"], "2": ["tea"], "3": ["unrelated"]}}
+    assert [target.key, LONG_KEY, "KeyTooLong"] in device.call("refused")
+
+    # Reverting the target cancels the move, and a second move completes it.
+    device.call_in(target, "revert", LONG_KEY)
+    device.call("move", [target.key, f"{LONG_KEY}2"], [target.key, "2"])
+    final = {source.key: {"1": ["cake"], "3": ["unrelated"]}, target.key: {"2": ["tea"]}}
+    assert device.sync() == user.everything() == final
+
+
+@for_each_kind
+def a_chain_of_unsent_moves_deletes_its_source_last(user: User, kind) -> None:
+    first, second, third = map(user.album, "abc")
+    first.set_many({"rejected": "cake", "round trip": "tea", "swap": "rice", "deleted": "beans"})
+    second.set("swap", "bread")
+    device = kind(prefix=user.prefix, merge=None)
+    device.sync()
+    device.link.set_up(False)
+    for route in (
+        [(first, "rejected"), (second, "1"), (third, LONG_KEY)],
+        [(first, "round trip"), (second, "2"), (first, "round trip")],
+        [(first, "swap"), (third, "spare")],
+        [(second, "swap"), (first, "swap")],
+        [(third, "spare"), (second, "swap")],
+        [(first, "deleted"), (third, "deleted")],
+    ):
+        for (source, source_key), (target, target_key) in itertools.pairwise(route):
+            assert device.call("move", [source.key, source_key], [target.key, target_key]) is None
+    device.call_in(third, "delete", "deleted")
+    device.restart()
+
+    device.link.set_up(True)
+    device.sync()
+    assert user.everything() == {
+        first.key: {"rejected": ["cake"], "round trip": ["tea"], "swap": ["bread"]},
+        second.key: {"swap": ["rice"]},
+    }
+
+
+@for_each_kind
+def reusing_the_source_of_a_rejected_move_does_not_lose_its_record(user: User, kind) -> None:
+    source, target = user.album("source"), user.album("target")
+    source.set("1", "cake")
+    device = kind(prefix=user.prefix, merge=None)
+    device.sync()
+    device.link.set_up(False)
+    device.call("move", [source.key, "1"], [target.key, LONG_KEY])
+    device.call_in(source, "set", {"1": "tea"})
+    device.link.set_up(True)
+    assert device.sync() == {source.key: {"1": ["tea"]}, target.key: {LONG_KEY: ["cake"]}}
+
+    device.call("move", [target.key, LONG_KEY], [target.key, "1"])
+    assert device.sync() == user.everything() == {source.key: {"1": ["tea"]}, target.key: {"1": ["cake"]}}
+
+
+@for_each_kind
+def a_concurrent_edit_or_move_of_a_moved_record_survives(user: User, kind) -> None:
+    source, left, right = map(user.album, ("source", "left", "right"))
+    for merge in (None, "fields"):
+        mover, other = kind(prefix=user.prefix, merge=merge), kind(prefix=user.prefix, merge=merge)
+        for order in ((mover, other), (other, mover)):
+            for album in (source, left, right):
+                album.delete_range(all=True)
+            source.set_many({"edited": '{"v":1}', "moved twice": '{"v":2}', "taken": '{"v":3}'})
+            for device in order:
+                device.sync()
+                device.link.set_up(False)
+
+            for key in ("edited", "moved twice", "taken"):
+                mover.call("move", [source.key, key], [left.key, key])
+            other.call_in(source, "replace", "edited", '{"v":4}')
+            other.call("move", [source.key, "moved twice"], [right.key, "moved twice"])
+            other.call_in(left, "replace", "taken", '{"v":5}')
+            sync_offline_devices(*order)
+            assert mover.sync() == other.sync() == user.everything()
+            assert user.everything() == {
+                source.key: {"edited": ['{"v":4}']},
+                left.key: {"edited": ['{"v":1}'], "moved twice": ['{"v":2}'], "taken": ['{"v":3}', '{"v":5}']},
+                right.key: {"moved twice": ['{"v":2}']},
+            }
