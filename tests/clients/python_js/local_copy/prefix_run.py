@@ -4,8 +4,9 @@ Each record is a unique word. Devices and a backend create, replace, delete and 
 partitions they hold, and partitions are emptied. With odd seeds the server is also rolled back.
 
 After each step, an index must equal a scan of its device's items. Without rollbacks, a record that has reached the
-server must stay there at every step until somebody removes it, or its mover overwrites its source. At the end, each device must have exactly the server's
-items of the partitions that it includes, and the server must have every record that nobody has removed.
+server must stay there at every step until somebody removes it, or its mover overwrites its source. At the end, each
+device must have exactly the server's items of the partitions that it includes, and the server must have every record
+that nobody has removed.
 """
 
 import random

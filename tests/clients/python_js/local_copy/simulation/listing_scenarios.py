@@ -62,7 +62,7 @@ def a_tag_is_right_whenever_its_partition_changes_and_changes_back(user: User, k
 
 @for_each_kind
 def a_tag_is_right_whenever_the_server_is_rolled_back(user: User, kind) -> None:
-    """The rollback undoes a deletion at each moment of a start. The deletion is then repeated, which restores the tag."""
+    """A rollback undoes a deletion at each moment of a start. Repeating the deletion then restores the tag."""
     album = user.album("album")
     album.set("stays", "x")
     device = kind(prefix=user.prefix, merge=None)

@@ -225,7 +225,7 @@ class Bucket:
     def answer(self, grant: Grant, partition_key: str, query: dict, body) -> tuple[object, str | None]:
         """The body of the answer to any request but a watch, and a stamp."""
         if "transact" in query:
-            return self._transact(grant, self[partition_key], *body["ops"])
+            return self._transact(grant, self[partition_key], body["ops"])
         if "search" in query:
             [search] = body
             partition = self[search["partitionKey"]]
@@ -237,13 +237,17 @@ class Bucket:
             return {"partitionKeys": [{"pk": key, "entries": len(self[key].keys())} for key in keys]}, None
         return [], self._write_once(grant, query["id"], body)
 
-    def _transact(self, grant: Grant, partition: Partition, op: dict) -> tuple[dict, str]:
-        grant.check(partition.key, writes="delete" in op)
-        key = op["sk"]
-        row = partition.row(key)
-        if "delete" in op:
-            self._write(grant, partition, [{"sk": key, "v": None, "if": op.get("if")}])
-        return {"results": [{**row.entry(key), "existed": bool(row.live())}]}, partition.stamp()
+    def _transact(self, grant: Grant, partition: Partition, ops: list[dict]) -> tuple[dict, str]:
+        writes = [{"sk": op["sk"], "v": op.get("set"), "if": op.get("if")} for op in ops if {"set", "delete"} & {*op}]
+        grant.check(partition.key, writes=bool(writes))
+        before = {op["sk"]: partition.row(op["sk"]) for op in ops}
+        self._write(grant, partition, writes)
+
+        results = []
+        for key, row in before.items():
+            values = [value for value in row.entry(key)["v"] if value is not None]
+            results.append({**partition.row(key).entry(key), "v": values, "existed": bool(values)})
+        return {"results": results}, partition.stamp()
 
     def _write_once(self, grant: Grant, request_id: str, writes: list[dict]) -> str:
         [partition] = [self[key] for key in {write["pk"] for write in writes}]
