@@ -91,6 +91,7 @@ const OPTIONS = {
   bytesPerSecond: { ...COUNT, narrows: true },
   condition: { what: "'absent', 'exists' or an ETag", test: isName, narrows: true },
   conflictsOnly: BOOLEAN,
+  context: { ...NAME, narrows: true },
   cost: { ...COUNT, narrows: true },
   credentials: {
     what: 'a function, or an object with `accessKeyId` (not a URL) and `secretAccessKey`',
@@ -109,6 +110,8 @@ const OPTIONS = {
   },
   delete: ACTION,
   discardUnsent: BOOLEAN,
+  // Validated by `KeyRing.keysOf`.
+  encryption: { what: 'a KeyRing', test: () => true, narrows: true },
   end: { ...STRING, narrows: true },
   endpoints: {
     what: 'a URL or an array of URLs',
@@ -160,6 +163,7 @@ const OPTIONS = {
   requestsPerSecond: { ...COUNT, narrows: true },
   requeue: ACTION,
   reverse: BOOLEAN,
+  secret: { ...NAME, narrows: true },
   set: VALUE,
   signal: { what: 'an AbortSignal', test: (value) => typeof value.throwIfAborted === 'function' },
   since: STRING,

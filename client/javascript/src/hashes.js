@@ -21,9 +21,9 @@ export async function hmacKey(secret) {
   return subtle().importKey('raw', secret, { name: 'HMAC', hash: 'SHA-256' }, false, ['sign'])
 }
 
-export async function hmac(key, text) {
-  if (native) return native.createHmac('sha256', key).update(text).digest()
-  return subtle().sign('HMAC', key, utf8(text))
+export async function hmac(key, data) {
+  if (native) return native.createHmac('sha256', key).update(data).digest()
+  return subtle().sign('HMAC', key, typeof data === 'string' ? utf8(data) : data)
 }
 
 function subtle() {

@@ -1,0 +1,255 @@
+//! The keys that a device knows, and the encryption of values with them.
+
+use std::collections::{BTreeSet, HashMap};
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use ring::hmac;
+
+use super::KeyError;
+use super::cipher::{Cipher, KeyId, derive, key_id_of};
+use super::contents::Contents;
+use super::secret::{Role, Secret};
+use super::update::{Change, RingUpdate};
+
+/// The end of the key of the partition that contains a key ring.
+pub const RING_PARTITION: &str = "~keys";
+
+/// The number of derived keys that a ring keeps. If exceeded, all are derived again when needed.
+const CIPHERS_MAX: usize = 1024;
+/// The length of a keyed name. 128 bits make collisions negligible.
+const NAME_BYTES: usize = 16;
+
+/// The keys of one user or group. Clones share their keys.
+///
+/// A new value has no keys. It gets them from the server through [`KeyRing::update`], and from the
+/// file of a local copy that is opened with it.
+#[derive(Clone)]
+pub struct KeyRing(Arc<Shared>);
+
+struct Shared {
+    partition_key: String,
+    context: String,
+    role: Role,
+    known: Mutex<Known>,
+}
+
+pub(super) struct Known {
+    pub secret: Secret,
+    pub contents: Contents,
+    /// The derived keys, by partition key.
+    ciphers: HashMap<(KeyId, String), Arc<Cipher>>,
+}
+
+impl KeyRing {
+    /// Prepares the ring in the partition `{prefix}~keys`. `secret` is a recovery code or an
+    /// invitation. Values are bound to `context`, which defaults to the name of the bucket.
+    ///
+    /// # Errors
+    /// [`KeyError::MistypedSecret`].
+    pub fn new(
+        bucket: &str,
+        prefix: &str,
+        secret: &str,
+        context: Option<&str>,
+    ) -> Result<Self, KeyError> {
+        let (secret, role) = Secret::parse(secret)?;
+        Ok(Self(Arc::new(Shared {
+            partition_key: format!("{prefix}{RING_PARTITION}"),
+            context: context.unwrap_or(bucket).to_owned(),
+            role,
+            known: Mutex::new(Known {
+                secret,
+                contents: Contents::default(),
+                ciphers: HashMap::new(),
+            }),
+        })))
+    }
+
+    /// Returns a new random recovery code.
+    pub fn new_secret() -> String {
+        Secret::random().text(Role::Owner)
+    }
+
+    /// Returns the recovery code or invitation that opens this ring.
+    pub fn secret(&self) -> String {
+        self.known().secret.text(self.role())
+    }
+
+    /// Returns the key of the partition that contains the ring.
+    pub fn partition_key(&self) -> &str {
+        &self.0.partition_key
+    }
+
+    /// Begins to read the stored ring, and to apply `change` to it.
+    ///
+    /// # Errors
+    /// [`KeyError::NotOwner`], or [`KeyError::MistypedSecret`] for a new recovery code.
+    pub fn update(&self, change: Change) -> Result<RingUpdate, KeyError> {
+        RingUpdate::new(self.clone(), change)
+    }
+
+    /// Returns the names of the current members, in order.
+    ///
+    /// # Errors
+    /// [`KeyError::NotOwner`].
+    pub fn members(&self) -> Result<Vec<String>, KeyError> {
+        self.check_owner()?;
+        let known = self.known();
+        let names: BTreeSet<&str> = known
+            .contents
+            .current_members()
+            .map(|(_, name)| name)
+            .collect();
+        Ok(names.into_iter().map(str::to_owned).collect())
+    }
+
+    /// Returns the secret of a member after [`Change::Invite`].
+    ///
+    /// # Errors
+    /// [`KeyError::UnknownMember`].
+    pub fn invitation(&self, member: &str) -> Result<String, KeyError> {
+        let secret = self.known().contents.invitation_of(member);
+        let secret = secret.ok_or_else(|| KeyError::UnknownMember(member.to_owned()))?;
+        Ok(secret.text(Role::Member))
+    }
+
+    /// Returns a keyed hash of `text` in 32 hex digits, for use in a sort key or partition key. It
+    /// is the same for all members, and after every rotation.
+    ///
+    /// # Errors
+    /// [`KeyError::NoKeyRing`] if the ring has no keys yet.
+    pub fn name(&self, text: &str) -> Result<String, KeyError> {
+        let (_, first) = self
+            .known()
+            .contents
+            .first_key()
+            .ok_or(KeyError::NoKeyRing)?;
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &derive(&first.key.0, &["troupe name"]));
+        Ok(hex::encode(
+            &hmac::sign(&key, text.as_bytes()).as_ref()[..NAME_BYTES],
+        ))
+    }
+
+    /// Encrypts a value for one item, with the newest known key.
+    ///
+    /// # Errors
+    /// [`KeyError::NoKeyRing`] if the ring has no keys yet.
+    pub fn seal(
+        &self,
+        partition_key: &str,
+        sort_key: &str,
+        plaintext: &[u8],
+    ) -> Result<Vec<u8>, KeyError> {
+        let (id, _) = self
+            .known()
+            .contents
+            .newest_key()
+            .ok_or(KeyError::NoKeyRing)?;
+        Ok(self.cipher(id, partition_key)?.seal(sort_key, plaintext))
+    }
+
+    /// Decrypts a value of one item.
+    ///
+    /// # Errors
+    /// [`KeyError::UnknownKey`] or [`KeyError::Unreadable`].
+    pub fn unseal(
+        &self,
+        partition_key: &str,
+        sort_key: &str,
+        value: &[u8],
+    ) -> Result<Vec<u8>, KeyError> {
+        let id = key_id_of(value).ok_or(KeyError::Unreadable)?;
+        self.cipher(id, partition_key)?.unseal(sort_key, value)
+    }
+
+    /// Adds the keys of the sealed `rings` that the secret opens. Returns the union of those that
+    /// the current secret has sealed, and whether all could be opened.
+    pub(super) fn absorb(&self, rings: &[Vec<u8>]) -> (Contents, bool) {
+        let mut known = self.known();
+        let mut current = Contents::default();
+        let mut others = Vec::new();
+        for ring in rings {
+            match self.unseal_ring(known.secret, ring) {
+                Some(contents) => current.merge(&contents),
+                None => others.push(ring),
+            }
+        }
+        known.contents.merge(&current);
+
+        let mut are_all_open = true;
+        for ring in others {
+            let Contents {
+                revoked, members, ..
+            } = &known.contents;
+            let mut former_codes = revoked
+                .iter()
+                .filter(|secret| !members.contains_key(secret));
+            match former_codes.find_map(|code| self.unseal_ring(*code, ring)) {
+                Some(contents) => known.contents.merge(&contents.distrusted()),
+                None => are_all_open = false,
+            }
+        }
+        (current, are_all_open)
+    }
+
+    pub(super) fn seal_ring(&self, secret: Secret, role: Role, contents: &Contents) -> Vec<u8> {
+        let json = serde_json::to_vec(contents).expect("all keys of the maps are strings");
+        secret
+            .cipher(&self.0.context, self.partition_key())
+            .seal(&secret.sort_key(role), &json)
+    }
+
+    pub(super) fn unseal_ring(&self, secret: Secret, ring: &[u8]) -> Option<Contents> {
+        let cipher = secret.cipher(&self.0.context, self.partition_key());
+        let json = cipher.unseal(&secret.sort_key(self.role()), ring).ok()?;
+        serde_json::from_slice(&json)
+            .ok()
+            .filter(Contents::is_valid)
+    }
+
+    pub(super) fn role(&self) -> Role {
+        self.0.role
+    }
+
+    pub(super) fn check_owner(&self) -> Result<(), KeyError> {
+        match self.role() {
+            Role::Owner => Ok(()),
+            Role::Member => Err(KeyError::NotOwner),
+        }
+    }
+
+    pub(super) fn known(&self) -> MutexGuard<'_, Known> {
+        // The contents only grow, so they are valid also after a panic.
+        self.0.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn cipher(&self, id: KeyId, partition_key: &str) -> Result<Arc<Cipher>, KeyError> {
+        let mut known = self.known();
+        let data_key = known
+            .contents
+            .keys
+            .get(&id)
+            .ok_or(KeyError::UnknownKey)?
+            .key;
+        if known.ciphers.len() >= CIPHERS_MAX {
+            known.ciphers.clear();
+        }
+        let derived = || Arc::new(Cipher::new(id, &data_key.0, &self.0.context, partition_key));
+        Ok(Arc::clone(
+            known
+                .ciphers
+                .entry((id, partition_key.to_owned()))
+                .or_insert_with(derived),
+        ))
+    }
+}
+
+impl fmt::Debug for KeyRing {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter
+            .debug_struct("KeyRing")
+            .field("partition_key", &self.partition_key())
+            .finish_non_exhaustive()
+    }
+}
