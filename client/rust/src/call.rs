@@ -8,6 +8,7 @@ use crate::json::TryIntoData;
 use crate::op::{Condition, Op, WireTake};
 use crate::poll::{PollRange, WireQuery};
 use crate::range::KeyRange;
+use crate::raw::RawRequest;
 use crate::retry::Safety;
 use crate::seconds::Seconds;
 use crate::sign::Signer;
@@ -476,6 +477,32 @@ impl Call {
         Self::post("Watch", bucket_path(bucket)?, "watch", Safety::Read).with_json(watch)
     }
 
+    /// Builds the call for a request that another library has composed.
+    pub(crate) fn raw(bucket: &str, request: RawRequest) -> Result<Self, InvalidArgument> {
+        let path = match &request.partition_key {
+            Some(pk) => partition_path(bucket, pk)?,
+            None => bucket_path(bucket)?,
+        };
+        let safety = match (request.is_read, request.has_idempotency_key) {
+            (true, _) => Safety::Read,
+            (false, true) => Safety::ConditionalWrite,
+            (false, false) => Safety::BlindWrite,
+        };
+        let mut pairs: Vec<_> = request
+            .query
+            .iter()
+            .map(|(name, value)| (&**name, &**value))
+            .collect();
+        pairs.sort_unstable();
+        Ok(Self {
+            query: query(pairs),
+            content_type: (!request.body.is_empty()).then_some(JSON),
+            body: request.body,
+            id: request.has_idempotency_key.then(Arc::default),
+            ..Self::new("Raw", request.method, path, safety)
+        })
+    }
+
     /// Builds a `Revoke` call for the temporary credentials that `field` (`prefix`, `subject` or
     /// `allPartitions`) selects with `value`.
     ///
@@ -623,7 +650,7 @@ fn token_text(token: &CausalityToken) -> Result<&str, InvalidArgument> {
 }
 
 /// Encodes a query. The pairs must be sorted by name, so that the sent query equals the signed one.
-fn query<'a>(pairs: impl IntoIterator<Item = (&'static str, &'a str)>) -> String {
+fn query<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
     let mut query = String::new();
     for (name, value) in pairs {
         let separator = if query.is_empty() { "" } else { "&" };

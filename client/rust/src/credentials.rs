@@ -139,7 +139,7 @@ pub(crate) enum Need {
     Renewed,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum CredentialSource {
     Fixed(Arc<Signer>),
     Renewable(Arc<Renewable>),
@@ -205,6 +205,13 @@ impl CredentialSource {
         }
     }
 
+    /// Makes the next request with [`Need::Renewed`] call the provider function, if there is one.
+    pub(crate) fn suspect(&self) {
+        if let Self::Renewable(renewable) = self {
+            renewable.state().is_suspect = true;
+        }
+    }
+
     /// Marks the credentials for renewal if `error` suggests that they have expired or were
     /// revoked. `refused` is the signer of the request that failed.
     ///
@@ -266,7 +273,28 @@ struct State {
 struct Held {
     signer: Arc<Signer>,
     /// When to fetch new credentials. `None` if the credentials are used until a node rejects them.
-    renew_at: Option<Instant>,
+    renew_at: Option<RenewalTime>,
+}
+
+/// A time by both local clocks. The monotonic clock stops while a device sleeps, and the wall clock
+/// can be set back, so the time has come as soon as either clock says so.
+#[derive(Clone, Copy, Debug)]
+struct RenewalTime {
+    monotonic: Instant,
+    wall: SystemTime,
+}
+
+impl RenewalTime {
+    fn after(delay: Duration) -> Option<Self> {
+        Some(Self {
+            monotonic: Instant::now().checked_add(delay)?,
+            wall: SystemTime::now().checked_add(delay)?,
+        })
+    }
+
+    fn has_come(self) -> bool {
+        self.monotonic <= Instant::now() || self.wall <= SystemTime::now()
+    }
 }
 
 impl Renewable {
@@ -276,7 +304,7 @@ impl Renewable {
             return None;
         }
         let held = state.held.as_ref()?;
-        let is_due = held.renew_at.is_some_and(|at| at <= Instant::now());
+        let is_due = held.renew_at.is_some_and(RenewalTime::has_come);
         (!is_due).then(|| Arc::clone(&held.signer))
     }
 
@@ -332,7 +360,7 @@ impl Renewable {
         // before every request.
         let renew_at = credentials.expires_at().and_then(|end| {
             let life = end.duration_since(now).ok()?;
-            Instant::now().checked_add(life.checked_sub(limits::CREDENTIALS_MARGIN)?)
+            RenewalTime::after(life.checked_sub(limits::CREDENTIALS_MARGIN)?)
         });
         let mut state = self.state();
         state.is_suspect = false;

@@ -2,11 +2,11 @@
 //! server-sent events, and a range of one partition by long polling.
 
 use crate::bucket::Bucket;
-use crate::call::{Call, PROBE_KEY, WireWatch};
+use crate::call::{Call, WireWatch};
 use crate::error::{Error, InvalidResponse};
-use crate::http_client::HttpClient;
 use crate::item::{Entry, WireEntry};
 use crate::poll::{Changes, PollRange};
+use crate::raw::RawEvents;
 use crate::receipts::is_receipt;
 use crate::throttle::Throttle;
 use crate::token::SeenMarker;
@@ -16,14 +16,12 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::BytesMut;
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt, stream};
-use http_body_util::BodyExt;
-use hyper::body::Incoming;
 use serde::Deserialize;
 use std::collections::{BTreeSet, VecDeque};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 /// An event in the stream returned by [`Bucket::watch_partitions`] and the other watch methods.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +43,10 @@ pub enum Event {
         /// Why the watch lists all items. This determines whether an item that you have cached, but
         /// that is missing from the listing, was deleted or may have been lost.
         reason: ResetReason,
+        /// Whether the cursor was issued neither for this bucket nor for a bucket that it was
+        /// restored from. The reason is then [`ResetReason::Lost`], but do not write your items
+        /// back, because they may belong to another store. A watch by long polling never sets this.
+        is_foreign: bool,
     },
     /// Identifies the items of a key range that were deleted while the watch's cursor was expired.
     /// Sent only if [`Events::prune`] was called.
@@ -260,35 +262,17 @@ struct Subscriber {
 }
 
 struct EventConnection {
-    request_id: Option<String>,
-    body: Incoming,
+    stream: RawEvents,
     parser: EventParser,
-    /// A reference to the connection pool, kept so that this stream counts toward the pool's load.
-    _pool: HttpClient,
 }
 
 impl EventConnection {
     async fn open(bucket: &Bucket, request: &WireWatch) -> Result<Self, Error> {
-        let pool = bucket.client.http_client().for_waiting_call();
-        let call = Call::watch(&bucket.name, request)?;
-        let operation = call.operation;
-        let opening = bucket.client.open_events(&pool, call);
-        match trace::in_span(operation, &bucket.name, opening).await {
-            Ok(response) => Ok(Self {
-                request_id: trace::request_id(response.headers()),
-                body: response.into_body(),
-                parser: EventParser::default(),
-                _pool: pool,
-            }),
-            // A server without event streams rejects the request as a malformed InsertBatch. Read
-            // an item to find out whether that is the cause.
-            Err(refusal @ Error::InvalidRequest(_)) => match bucket.get(PROBE_KEY, PROBE_KEY).await
-            {
-                Err(Error::Unsupported) => Err(Error::Unsupported),
-                Ok(_) | Err(_) => Err(refusal),
-            },
-            Err(error) => Err(error),
-        }
+        let stream = RawEvents::open(bucket, Call::watch(&bucket.name, request)?).await?;
+        Ok(Self {
+            stream,
+            parser: EventParser::default(),
+        })
     }
 }
 
@@ -310,7 +294,11 @@ impl Subscriber {
             };
             let Err(error) = received else { continue };
 
-            let error = error.in_answer(self.connection.take().and_then(|lost| lost.request_id));
+            let error = error.in_answer(
+                self.connection
+                    .take()
+                    .and_then(|lost| lost.stream.request_id),
+            );
             if matches!(error, Error::SlowDown(_)) {
                 (self.on_interruption)(&error);
             }
@@ -382,6 +370,7 @@ impl Subscriber {
             self.owed.push_back(Event::Reset {
                 partition_key: None,
                 reason: self.reason,
+                is_foreign: false,
             });
         }
         self.owed.extend(items.into_iter().map(|entry| Event::Item {
@@ -400,7 +389,7 @@ impl Subscriber {
     /// handles the next buffered event, or else reads the next chunk of the response.
     async fn receive(&mut self) -> Result<(), Error> {
         let client = &self.bucket.client;
-        let Some(EventConnection { body, parser, .. }) = &mut self.connection else {
+        let Some(EventConnection { stream, parser }) = &mut self.connection else {
             self.connection = Some(EventConnection::open(&self.bucket, &self.request).await?);
             return Ok(());
         };
@@ -413,18 +402,7 @@ impl Subscriber {
             return Err(Error::ResponseTooLarge { bytes_max });
         }
 
-        let after = limits::EVENTS_SILENCE_MAX;
-        let frame = timeout(after, body.frame())
-            .await
-            .map_err(|_| Error::Timeout { after })?;
-        let frame = frame
-            .ok_or_else(|| Error::Disconnected("the server has ended the stream".into(), None))?;
-        if let Some(chunk) = frame
-            .map_err(|error| Error::Disconnected(error.into(), None))?
-            .data_ref()
-        {
-            parser.push(chunk);
-        }
+        parser.push(&stream.chunk().await?);
         Ok(())
     }
 
@@ -465,6 +443,8 @@ struct WireItem {
 struct WireReset {
     pk: Option<String>,
     reason: ResetReason,
+    #[serde(default)]
+    foreign: bool,
 }
 
 #[derive(Deserialize)]
@@ -487,10 +467,15 @@ fn parse(raw: &RawEvent) -> Result<Option<Event>, InvalidResponse> {
             })
         }
         "reset" => {
-            let WireReset { pk, reason } = serde_json::from_slice(&raw.data)?;
+            let WireReset {
+                pk,
+                reason,
+                foreign,
+            } = serde_json::from_slice(&raw.data)?;
             Some(Event::Reset {
                 partition_key: pk,
                 reason,
+                is_foreign: foreign,
             })
         }
         "prune" => {
@@ -590,6 +575,26 @@ impl EventParser {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_reset_tells_whether_the_cursor_is_from_another_store() {
+        let is_foreign = |data: &str| {
+            let raw = RawEvent {
+                name: "reset".into(),
+                data: data.into(),
+                id: None,
+            };
+            matches!(
+                parse(&raw),
+                Ok(Some(Event::Reset {
+                    is_foreign: true,
+                    ..
+                }))
+            )
+        };
+        assert!(is_foreign(r#"{"pk":"p","reason":"lost","foreign":true}"#));
+        assert!(!is_foreign(r#"{"pk":"p","reason":"lost"}"#));
+    }
 
     #[test]
     fn events_are_the_same_in_chunks_of_any_size() {

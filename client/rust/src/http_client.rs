@@ -42,6 +42,7 @@ pub struct HttpClient {
 /// server's limit on concurrent streams. Waiting calls would therefore block ordinary calls, so
 /// they get their own pools, and more pools are added as needed.
 struct WaitingPools {
+    /// The settings of the pool for ordinary calls, before the windows for waiting calls are set.
     builder: legacy::Builder,
     connector: TimeoutConnector,
     /// The pools created so far. Each call holds a reference to its pool, so a pool's reference
@@ -58,8 +59,17 @@ impl WaitingPools {
         if let Some(pool) = pools.iter().find(has_room) {
             return Arc::clone(pool);
         }
+
+        // Make the connection window large enough for the windows of all streams, so that a watch
+        // that is not being read cannot stall the other streams.
+        let mut builder = self.builder.clone();
+        builder
+            .http2_initial_stream_window_size(limits::WAITING_WINDOW_BYTES)
+            .http2_initial_connection_window_size(
+                limits::WAITING_WINDOW_BYTES * u32::from(limits::WAITING_CALLS_PER_POOL),
+            );
         let pool: Arc<dyn Transport> =
-            Arc::new(self.builder.build::<_, Full<Bytes>>(self.connector.clone()));
+            Arc::new(builder.build::<_, Full<Bytes>>(self.connector.clone()));
         pools.push(Arc::clone(&pool));
         pool
     }
@@ -95,6 +105,26 @@ impl HttpClient {
         Self {
             transport: Arc::new(client),
             waiting: None,
+        }
+    }
+
+    fn with_pools(builder: legacy::Builder, connector: TimeoutConnector) -> Self {
+        Self {
+            transport: Arc::new(builder.build::<_, Full<Bytes>>(connector.clone())),
+            waiting: Some(Arc::new(WaitingPools {
+                builder,
+                connector,
+                pools: Mutex::default(),
+            })),
+        }
+    }
+
+    /// Returns a client with the same settings and empty pools. A hyper client that the caller has
+    /// provided cannot be rebuilt, so the result then shares its pool.
+    pub(crate) fn with_own_connections(&self) -> Self {
+        match &self.waiting {
+            Some(pools) => Self::with_pools(pools.builder.clone(), pools.connector.clone()),
+            None => self.clone(),
         }
     }
 
@@ -142,7 +172,8 @@ pub(crate) struct Connecting {
 /// Which certificate authorities are trusted.
 #[derive(Clone, Debug)]
 pub(crate) enum Roots {
-    /// Trust the operating system's root certificates.
+    /// Trust the operating system's root certificates. If it has none, and the feature
+    /// `bundled-roots` is enabled, trust Mozilla's.
     System,
     /// Trust only the certificates in this PEM text.
     Pem(Vec<u8>),
@@ -166,25 +197,7 @@ impl Connecting {
             .http2_keep_alive_interval(limits::HTTP2_PING_INTERVAL)
             .http2_keep_alive_timeout(limits::HTTP2_PING_TIMEOUT)
             .http2_only(self.http2_only);
-        let connector = self.connector(roots)?;
-        let transport = Arc::new(builder.build::<_, Full<Bytes>>(connector.clone()));
-
-        // Make the connection window large enough for the windows of all streams, so that a watch
-        // that is not being read cannot stall the other streams.
-        builder
-            .http2_initial_stream_window_size(limits::WAITING_WINDOW_BYTES)
-            .http2_initial_connection_window_size(
-                limits::WAITING_WINDOW_BYTES * u32::from(limits::WAITING_CALLS_PER_POOL),
-            );
-        let waiting = WaitingPools {
-            builder,
-            connector,
-            pools: Mutex::default(),
-        };
-        Ok(HttpClient {
-            transport,
-            waiting: Some(Arc::new(waiting)),
-        })
+        Ok(HttpClient::with_pools(builder, self.connector(roots)?))
     }
 
     fn connector(&self, roots: RootCertStore) -> Result<TimeoutConnector, InvalidArgument> {
@@ -274,6 +287,10 @@ impl Roots {
         };
         let mut roots = RootCertStore::empty();
         let (added, _ignored) = roots.add_parsable_certificates(certificates);
+        #[cfg(feature = "bundled-roots")]
+        if added == 0 && matches!(self, Self::System) {
+            return Ok(webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect());
+        }
         if added == 0 { Err(none) } else { Ok(roots) }
     }
 }

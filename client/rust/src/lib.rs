@@ -191,6 +191,7 @@ mod poll;
 mod queue;
 mod range;
 mod rate_limit;
+pub mod raw;
 mod receipts;
 mod resolver;
 mod retry;

@@ -2,6 +2,7 @@
 //! `x-amz-request-id` headers, which identify its requests in the servers' logs.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -46,7 +47,8 @@ pub(crate) fn inherit<F: Future>(
 }
 
 /// Provides the W3C `traceparent` of each request.
-pub(crate) struct TraceSource(pub(crate) Box<dyn Fn() -> Option<String> + Send + Sync>);
+#[derive(Clone)]
+pub(crate) struct TraceSource(pub(crate) Arc<dyn Fn() -> Option<String> + Send + Sync>);
 
 impl TraceSource {
     /// Adds the `traceparent` header to `headers`, if the call has a trace context. Call this after

@@ -259,6 +259,9 @@ impl ClientBuilder {
     }
 
     /// Trusts the certificate authorities of this PEM text instead of the system's.
+    ///
+    /// If the system has no certificates that this crate can read, as on a phone, either use this
+    /// method, or enable the feature `bundled-roots` to fall back to Mozilla's certificates.
     #[must_use]
     pub fn root_certificates_pem(mut self, pem: impl Into<Vec<u8>>) -> Self {
         self.connecting.roots = Roots::Pem(pem.into());
@@ -290,7 +293,7 @@ impl ClientBuilder {
         mut self,
         current: impl Fn() -> Option<String> + Send + Sync + 'static,
     ) -> Self {
-        self.trace = Some(TraceSource(Box::new(current)));
+        self.trace = Some(TraceSource(Arc::new(current)));
         self
     }
 

@@ -79,6 +79,54 @@ impl K2vClient {
         &self.inner.http
     }
 
+    /// Returns a client with the same settings and credentials, but with no open connections and no
+    /// knowledge of which endpoints are down.
+    ///
+    /// Use it after the device has changed its network, or for a Tokio runtime that will shut down.
+    /// The connections of a [hyper client of your own](HttpClient::from_hyper) remain shared.
+    #[must_use]
+    pub fn with_own_connections(&self) -> Self {
+        let inner = &self.inner;
+        let inner = Inner {
+            endpoints: inner.endpoints.without_health(),
+            credentials: inner.credentials.clone(),
+            user_agent: inner.user_agent.clone(),
+            trace: inner.trace.clone(),
+            http: inner.http.with_own_connections(),
+            lines: call_queue::Lines::new(),
+            progress: deadline::QueueProgress::new(),
+            pipelines: inner.pipelines.with_same_mode(),
+            cancellations: Cancellations::default(),
+            request_timeout: inner.request_timeout,
+            response_bytes_max: inner.response_bytes_max,
+            retry: inner.retry.clone(),
+            was_answered: inner.was_answered.load(Ordering::Relaxed).into(),
+            has_seen_etag: self.has_seen_etag().into(),
+            signing_clock: inner.signing_clock.clone(),
+            node_clock: inner.node_clock.clone(),
+        };
+        Self {
+            inner: Arc::new(inner),
+        }
+    }
+
+    /// Returns whether the client gets its credentials from a
+    /// [provider function](ClientBuilder::with_credentials).
+    #[must_use]
+    pub fn can_renew_credentials(&self) -> bool {
+        matches!(self.inner.credentials, CredentialSource::Renewable(_))
+    }
+
+    /// Calls the provider function now, for example because the user's permissions or quota have
+    /// changed. Does nothing if the client has a fixed key.
+    pub fn renew_credentials(&self) -> CallFuture<()> {
+        let client = self.clone();
+        CallFuture::new(async move {
+            client.inner.credentials.suspect();
+            client.await_new_signer().await.map(drop)
+        })
+    }
+
     /// Returns the current time as used for signatures, presigned URLs and temporary credentials.
     ///
     /// This is the local time until a server rejects a request because of clock skew. From then on,
@@ -101,7 +149,8 @@ impl K2vClient {
 
     /// Returns the estimated current time at the nodes. It is used for the timestamp in idempotency
     /// keys, which servers check more strictly than the time of a signature.
-    pub(crate) fn node_time(&self) -> SystemTime {
+    #[must_use]
+    pub fn node_time(&self) -> SystemTime {
         self.inner.node_clock.now()
     }
 
@@ -238,11 +287,12 @@ impl K2vClient {
 /// The latest date that a signature can contain (9999-12-31), in Unix seconds.
 const TIME_MAX: u64 = 253_402_214_400;
 
-#[derive(Debug, Default)]
+/// A clock that follows a server's time. Clones share their adjustments.
+#[derive(Clone, Debug, Default)]
 struct Clock {
     /// How many seconds the server's clock was ahead of the local clock at the last adjustment.
     /// Negative if it was behind.
-    offset_s: AtomicI64,
+    offset_s: Arc<AtomicI64>,
 }
 
 impl Clock {

@@ -157,7 +157,7 @@ impl K2vClient {
 
     /// Waits for renewed credentials after the server has rejected a request's credentials, and
     /// returns the signer for the retry.
-    async fn await_new_signer(&self) -> Result<Arc<Signer>, Error> {
+    pub(super) async fn await_new_signer(&self) -> Result<Arc<Signer>, Error> {
         let credentials = &self.inner.credentials;
         credentials
             .get(Need::Renewed, Duration::MAX, || self.now())

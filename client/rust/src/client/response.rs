@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderName, StatusCode};
+use http::{HeaderMap, HeaderName, Response, StatusCode};
 use serde::Deserialize;
 
 use crate::call::{CAUSALITY_TOKEN, Call};
@@ -46,6 +46,13 @@ impl CallResponse {
             headers: HeaderMap::new(),
             body: body.into(),
         }
+    }
+
+    pub(super) fn into_http(self) -> Response<Bytes> {
+        let mut response = Response::new(self.body);
+        *response.status_mut() = self.status;
+        *response.headers_mut() = self.headers;
+        response
     }
 
     /// Checks that the response is `204 No Content`, as expected for a write that returns nothing.

@@ -125,6 +125,43 @@ impl K2vClient {
         }
     }
 
+    /// Sends a call without backoff, for a caller that has its own rules for retries.
+    ///
+    /// The call fails over to another healthy endpoint only if it is a read or was certainly not
+    /// sent, so a server receives a write at most once.
+    pub(crate) async fn send_unretried(&self, call: &Call) -> Result<Response<Bytes>, Error> {
+        let endpoints = &self.inner.endpoints;
+        let silence_max = self
+            .inner
+            .request_timeout
+            .saturating_add(call.upload_time());
+        let mut failures = 0;
+        loop {
+            let rules = AttemptRules {
+                silence_max,
+                may_fail_over: true,
+                failures,
+            };
+            let mut deadline = Deadline::after(silence_max);
+            let Attempted { answer, chosen, .. } =
+                self.attempt_in_queue(call, rules, &mut deadline).await?;
+            let error = match answer {
+                Ok(answer) => return Ok(answer.into_http()),
+                Err(error) => error,
+            };
+
+            if call.safety != Safety::Read && error.leaves_outcome_open() {
+                return Err(Error::OutcomeUnknown(Box::new(error)));
+            }
+            failures += 1;
+            let has_untried =
+                (failures as usize) < endpoints.count() && endpoints.has_other(&chosen);
+            if !error.is_endpoint_failure() || !has_untried {
+                return Err(error);
+            }
+        }
+    }
+
     /// Opens an event stream at an endpoint that is known to respond. Fails if the response is not
     /// of type `text/event-stream`.
     pub(super) async fn open_signed_events(

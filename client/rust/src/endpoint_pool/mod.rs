@@ -35,11 +35,24 @@ impl EndpointPool {
             .split(',')
             .map(|text| Endpoint::parse(cleaned(text)))
             .collect::<Result<_, _>>()?;
-        Ok(Self {
+        Ok(Self::of(all))
+    }
+
+    /// Returns a pool of the same endpoints that knows nothing about their health.
+    pub(crate) fn without_health(&self) -> Self {
+        Self::of(self.all.clone())
+    }
+
+    fn of(all: Vec<Endpoint>) -> Self {
+        Self {
             health: Mutex::new(Health::new(all.len())),
             all,
             probe: tokio::sync::Mutex::new(()),
-        })
+        }
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.all.len()
     }
 
     pub(crate) fn is_any_tls(&self) -> bool {

@@ -127,3 +127,25 @@ async fn credentials_are_renewed_before_they_expire_unless_they_came_too_late_fo
     assert_eq!(asked_after(HOUR / 2 - limits::CREDENTIALS_MARGIN).await, 2);
     assert_eq!(asked_after(HOUR).await, 2);
 }
+
+/// Tokio's paused clock stands still while the wall clock goes on, as on a phone that sleeps.
+#[tokio::test(start_paused = true)]
+async fn credentials_are_renewed_after_the_device_has_slept() {
+    const SLEEP: Duration = Duration::from_secs(2);
+    let (builder, count) = counting(NOWHERE, async |_| {
+        Ok(temporary(limits::CREDENTIALS_MARGIN + SLEEP).into())
+    });
+    let client = builder.build().unwrap();
+    client.load_credentials().await.unwrap();
+
+    std::thread::sleep(SLEEP);
+    client.load_credentials().await.unwrap();
+    assert_eq!(count.load(Ordering::Relaxed), 2);
+
+    client
+        .with_own_connections()
+        .renew_credentials()
+        .await
+        .unwrap();
+    assert_eq!(count.load(Ordering::Relaxed), 3);
+}

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::Method;
+use k2v_client::raw::RawRequest;
 use k2v_client::{Bucket, CausalityToken, ClientBuilder, Error, RetryPolicy, RetryWrites};
 
 use crate::server::{BUCKET, Fault, Server, Store, hold_clock};
@@ -68,6 +70,39 @@ async fn a_failed_one_is_tried_again_and_preferred_once_it_answers() {
     let elsewhere = arrived(&servers)[1];
     bucket.read_item("p", "s").await.unwrap();
     assert_eq!(arrived(&servers)[1], elsewhere);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_raw_read_fails_over_and_a_raw_write_is_sent_once() {
+    let _clock = hold_clock();
+    let request = |method, is_read| {
+        let mut request = RawRequest::default();
+        request.method = method;
+        request.partition_key = Some("a/b".into());
+        request.query = vec![("sort_key".into(), "s &".into())];
+        request.is_read = is_read;
+        request
+    };
+    let (_, servers) = cluster(2).await;
+    let bucket = bucket(&servers);
+    bucket.insert_item("a/b", "s &", "v", None).await.unwrap();
+
+    servers[0].inject(&[Fault::HangUp]);
+    let error = bucket
+        .send_raw(request(Method::PUT, false))
+        .await
+        .unwrap_err();
+    assert!(matches!(error, Error::OutcomeUnknown(_)), "{error:?}");
+    assert_eq!(arrived(&servers), [2, 0]);
+
+    // A client with its own connections has forgotten that the first endpoint has failed.
+    let connections = servers[0].connections();
+    let bucket = bucket.client().with_own_connections().bucket(BUCKET);
+    servers[0].inject(&[Fault::HangUp]);
+    let response = bucket.send_raw(request(Method::GET, true)).await.unwrap();
+    assert!(response.status().is_success());
+    assert_eq!(arrived(&servers), [3, 1]);
+    assert!(servers[0].connections() > connections);
 }
 
 /// A timeout that no call may reach.

@@ -196,7 +196,8 @@ async fn a_refused_marker_begins_the_watch_again_once_and_with_its_reason() {
             resumed().try_next().await.unwrap(),
             Some(Event::Reset {
                 partition_key: None,
-                reason
+                reason,
+                is_foreign: false,
             })
         );
         server.inject(&[Fault::Refuse(400, code); 2]);

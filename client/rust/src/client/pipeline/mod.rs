@@ -132,6 +132,10 @@ impl Pipelines {
         }
     }
 
+    pub(super) fn with_same_mode(&self) -> Self {
+        Self::new(self.mode)
+    }
+
     /// Registers an attempt of `call` as eligible for pipelining, and returns the guard that counts
     /// it.
     ///
