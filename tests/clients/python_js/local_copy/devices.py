@@ -21,7 +21,7 @@ from .store import WAIT_SECONDS_MAX, User
 HERE = Path(__file__).parent
 CREDENTIALS = {}
 """By the name of a device, or DEVICE/TAB, the function that issues its credentials."""
-COPY_OPTIONS = ("prefix", "include", "newestFirst", "indexes")
+COPY_OPTIONS = ("prefix", "include", "newestFirst", "indexes", "secret", "ring")
 
 
 class Device:
@@ -37,6 +37,7 @@ class Device:
         self.merge = options.get("merge", "words")
         self.limits = options.get("limits", {})
         self.options = {name: options[name] for name in COPY_OPTIONS if name in options}
+        self.options |= user.store.copy_options(user.prefix)
         self.tabs = []
         CREDENTIALS[self.name] = lambda: user.credentials(**self.limits)
         user.cleanup.callback(self.end)

@@ -38,6 +38,10 @@ class Store(Cluster):
         endpoints = [f"http://127.0.0.1:{port}" for port in self.k2v_ports]
         self.bucket = cleanup.enter_context(Bucket(BUCKET, endpoints, Credentials(*self.key)))
 
+    def copy_options(self, prefix: str) -> dict:
+        """Returns the options that every device of the user with this prefix gets."""
+        return {}
+
     def snapshot(self) -> None:
         for index in range(len(self.nodes)):
             shutil.rmtree(self.folder / f"{index}/snapshots", ignore_errors=True)

@@ -134,7 +134,18 @@ class Partition:
         self.collect()
 
     def get(self, key: str) -> Item:
-        return _wire.listed_item(self.key, self.row(key).entry(key))
+        return _wire.listed_item(self.key, self.shown(key))
+
+    def shown(self, key: str) -> dict:
+        """Returns the entry that the backend reads. encrypted.py overrides this method and `encoded`."""
+        return self.row(key).entry(key)
+
+    def encoded(self, key: str, value) -> str | None:
+        if value is None:
+            return None
+        if not isinstance(value, bytes):
+            value = (value if isinstance(value, str) else json.dumps(value)).encode()
+        return base64.b64encode(value).decode()
 
     def keys(self, prefix="", start=None, end=None, reverse=False, limit=None) -> list[str]:
         def is_before(first: str | None, second: str | None) -> bool:
@@ -148,11 +159,11 @@ class Partition:
         return [self.get(key) for key in self.keys()]
 
     def insert(self, key: str, value, token: str = "", expires_at: float | None = None):
-        self.commit([{"sk": key, "v": _encoded(value), "ct": token, "expires": expires_at}])
+        self.commit([{"sk": key, "v": self.encoded(key, value), "ct": token, "expires": expires_at}])
         return SimpleNamespace(token=_token(self.rows[key].siblings[-1:]))
 
     def set(self, key: str, value, expires_at: float | None = None) -> None:
-        self.commit([{"sk": key, "v": _encoded(value), "if": None, "expires": expires_at}])
+        self.commit([{"sk": key, "v": self.encoded(key, value), "if": None, "expires": expires_at}])
 
     def set_many(self, values: dict, expires_at: float | None = None) -> None:
         for key, value in values.items():
@@ -402,6 +413,10 @@ class Store:
         self._image: dict[str, Partition] = {}
         self._former: dict[str, dict] = {}
 
+    def copy_options(self, prefix: str) -> dict:
+        """Returns the options that every device of the user with this prefix gets."""
+        return {}
+
     def take_images(self) -> None:
         self._image = {key: partition.copy() for key, partition in self.bucket.partitions.items()}
 
@@ -459,12 +474,6 @@ def unix_time() -> float:
 
 def _token(siblings) -> str:
     return "-".join(["ct", *(str(each.dot) for each in siblings)])
-
-
-def _encoded(value) -> str | None:
-    if value is None:
-        return None
-    return base64.b64encode((value if isinstance(value, str) else json.dumps(value)).encode()).decode()
 
 
 def _fnv1a(key: str) -> bytes:
