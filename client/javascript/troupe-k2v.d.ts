@@ -387,6 +387,11 @@ export class Bucket {
   /** Returns a handle for the items with this partition key. Sends no request. */
   partition(key: string): Partition
   /**
+   * Returns a handle for all partitions whose keys begin with `prefix`, for `LocalCopy.open` and
+   * `ChangeFeed.open`. Sends no request.
+   */
+  prefix(prefix: string): Prefix
+  /**
    * Writes several items in one request, and returns their versions in the same order. The writes
    * to one partition are stored atomically. If any write has a condition, all writes must be to the
    * same partition, and `PreconditionFailed` means that none was stored.
@@ -938,3 +943,19 @@ export class Signer {
     seconds: number,
   ): Promise<string>
 }
+
+/** The partitions whose keys begin with `key`. */
+export interface Prefix {
+  readonly key: string
+  readonly [Symbol.toStringTag]: 'Prefix'
+}
+
+/**
+ * Supplies the cryptography for a runtime without Web Crypto, such as React Native. The module
+ * `expo-crypto` has both functions. Call this before any other function of this package.
+ */
+export function setCrypto(crypto: {
+  // deno-lint-ignore no-explicit-any
+  digest(algorithm: any, data: Uint8Array): Promise<ArrayBuffer>
+  getRandomValues(bytes: Uint8Array): unknown
+}): void

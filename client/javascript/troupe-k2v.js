@@ -19,4 +19,5 @@ export {
 export { Lock } from './src/lock.js'
 export { Queue } from './src/queue.js'
 export { RateLimit } from './src/rate-limit.js'
+export { setCrypto } from './src/runtime.js'
 export { Signer } from './src/signer.js'

@@ -137,6 +137,8 @@ const OPTIONS = {
     narrows: true,
   },
   get: BOOLEAN,
+  include: FUNCTION,
+  indexes: { what: 'an object with an index for each name', test: isPlainObject },
   lease: {
     what: 'a positive number of seconds, at most a day',
     test: (value) => isPositive(value) && value <= TIMEOUT_SECONDS_MAX,
@@ -150,6 +152,8 @@ const OPTIONS = {
     test: (value) => ['GET', 'HEAD', 'PUT', 'DELETE'].includes(value),
   },
   min: INTEGER,
+  name: NAME,
+  newestFirst: BOOLEAN,
   onInterruption: FUNCTION,
   pageSize: COUNT,
   partitionKey: NAME,
@@ -169,6 +173,10 @@ const OPTIONS = {
   since: STRING,
   sortKey: NAME,
   start: { ...STRING, narrows: true },
+  storage: {
+    what: 'a storage from troupe-k2v/sqlite',
+    test: (value) => typeof value.openExisting === 'function',
+  },
   storedBytes: { ...COUNT, narrows: true },
   subject: {
     what: `a string of 1 to ${SUBJECT_BYTES_MAX} bytes without control characters`,
@@ -210,9 +218,12 @@ export function checkCount(method, { length }, most) {
 
 /**
  * Validates `options`, and returns a copy without the omitted options. Throws if an option is not
- * in `names`, or breaks its rule in `OPTIONS`.
+ * in `names`, or breaks its rule in `rules` or `OPTIONS`.
+ *
+ * @param {object} [rules]
+ * @returns {any}
  */
-export function checked(method, options = {}, names) {
+export function checked(method, options = {}, names, rules = OPTIONS) {
   const known = () => `{ ${names.join(', ')} }`
   if (!isPlainObject(options)) {
     throw new InvalidRequest(
@@ -224,7 +235,7 @@ export function checked(method, options = {}, names) {
     if (!names.includes(name)) {
       throw new InvalidRequest(`${method} has no option \`${name}\`, only ${known()}`)
     }
-    const { what, test, narrows } = OPTIONS[name]
+    const { what, test, narrows } = rules[name] ?? OPTIONS[name]
     if (value == null && !narrows) continue
     if (value == null || !test(value)) {
       throw new InvalidRequest(`\`${name}\` of ${method} must be ${what}, not ${describe(value)}`)

@@ -20,12 +20,14 @@ import {
 } from './arguments.js'
 import { READ, RETRYABLE_WRITE, search } from './call.js'
 import { Caller } from './caller.js'
-import { hex, jsonBytes, toBase64, utf8 } from './encoding.js'
+import { hex, jsonBytes, toBase64, utf8, wellFormed } from './encoding.js'
 import { Conflict, InvalidRequest } from './errors.js'
 import { hmac, hmacKey } from './hashes.js'
 import { DELETION_DELAY_MS, DELETION_PARTITIONS_MAX, DELETION_PASSES_MAX } from './limits.js'
 import { batchEntry, paginate, write } from './operations.js'
 import { Partition } from './partition.js'
+import { Prefix } from './prefix.js'
+import { checkAbortSignal } from './runtime.js'
 import { pause } from './time.js'
 import { Item } from './values.js'
 import { follow } from './watch.js'
@@ -35,6 +37,7 @@ export class Bucket {
 
   constructor(options) {
     checkCount('Bucket', arguments, 1)
+    checkAbortSignal()
     const { url, ...given } = checked('Bucket', options, BUCKET)
     const { bucket, endpoints, credentials, ...settings } = { ...(url && parseUrl(url)), ...given }
     if (!bucket || !endpoints || !credentials) {
@@ -97,6 +100,15 @@ export class Bucket {
   partition(key) {
     checkCount('partition', arguments, 1)
     return new Partition(this.#caller, checkKey(key))
+  }
+
+  prefix(prefix) {
+    checkCount('prefix', arguments, 1)
+    if (typeof prefix !== 'string') {
+      throw new InvalidRequest(`a prefix must be a string, not ${describe(prefix)}`)
+    }
+    checkSeparator(prefix, '`partition`')
+    return new Prefix(this.#caller, wellFormed(prefix))
   }
 
   async write(writes, options) {

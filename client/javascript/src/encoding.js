@@ -1,7 +1,7 @@
 // UTF-8, percent-encoding, hex and base64.
 
 import { InvalidRequest } from './errors.js'
-import { builtin } from './runtime.js'
+import { builtin, cryptoFor } from './runtime.js'
 
 const NodeBuffer = builtin('buffer')?.Buffer
 const encoder = new TextEncoder()
@@ -40,8 +40,14 @@ export function percentEncode(text) {
 /** Returns a random string of 32 hex digits, with at least 122 random bits. */
 export function randomName() {
   // `randomUUID` is several times faster, but is not available in a page served without TLS.
-  if (crypto.randomUUID) return crypto.randomUUID().replaceAll('-', '')
-  return hex(crypto.getRandomValues(new Uint8Array(16)))
+  if (globalThis.crypto?.randomUUID) return crypto.randomUUID().replaceAll('-', '')
+  return hex(randomBytes(16))
+}
+
+export function randomBytes(count) {
+  const bytes = new Uint8Array(count)
+  cryptoFor('getRandomValues').getRandomValues(bytes)
+  return bytes
 }
 
 export function hex(buffer) {

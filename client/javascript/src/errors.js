@@ -3,6 +3,10 @@
 export class K2VError extends Error {
   name = 'K2VError'
 
+  /**
+   * @param {string} message
+   * @param {{ code?: string, status?: number, cause?: unknown }} [details]
+   */
   constructor(message, { code = '', status, ...options } = {}) {
     super(message, options)
     this.code = code

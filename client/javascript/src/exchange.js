@@ -143,7 +143,7 @@ export class Exchange {
     } catch (cause) {
       this.close()
       this.#call.signal?.throwIfAborted()
-      throw this.failure(this.#call, cause)
+      throw cause?.code === 'NoStreams' ? cause : this.failure(this.#call, cause)
     } finally {
       clearTimeout(timer)
       watchdog = clearInterval(watchdog)

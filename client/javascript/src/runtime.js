@@ -1,7 +1,43 @@
 // Access to runtime features beyond the web platform. No Node.js module is imported statically, so
 // web pages need no build step, and bundlers need no polyfills.
 
+import { InvalidRequest } from './errors.js'
+
 const { process, navigator } = globalThis
+
+/** The functions `digest` and `getRandomValues` that the application has supplied, if any. */
+let suppliedCrypto
+
+export function setCrypto(crypto) {
+  if ([crypto?.digest, crypto?.getRandomValues].some((each) => typeof each !== 'function')) {
+    throw new InvalidRequest('setCrypto takes an object with `digest` and `getRandomValues`')
+  }
+  suppliedCrypto = crypto
+}
+
+/**
+ * Returns the object that has the function `name`, which is `'digest'` or `'getRandomValues'`.
+ * Throws if the runtime lacks it.
+ */
+export function cryptoFor(name) {
+  const { crypto } = globalThis
+  const owner = suppliedCrypto ?? (name === 'digest' ? crypto?.subtle : crypto)
+  if (owner?.[name]) return owner
+  throw new InvalidRequest(
+    'Web Crypto is missing: a page must come from https or localhost, Node.js must be 20 or ' +
+      'newer, and React Native needs `setCrypto`',
+  )
+}
+
+/** Throws if the runtime has the incomplete `AbortSignal` of React Native before version 0.87. */
+export function checkAbortSignal() {
+  if (globalThis.AbortSignal?.timeout && AbortSignal.prototype.throwIfAborted) return
+  throw new InvalidRequest(
+    '`AbortSignal.timeout` or `throwIfAborted` is missing: React Native must be 0.87 or newer',
+  )
+}
+
+export const IS_REACT_NATIVE = navigator?.product === 'ReactNative'
 
 /**
  * Returns the built-in module `name` in Node.js 20.16 or newer, or in a compatible runtime. Returns

@@ -77,6 +77,8 @@ export async function within(ms, signal, task) {
 /**
  * Returns a function that runs async tasks one at a time. Each task starts after all earlier tasks
  * have succeeded or failed.
+ *
+ * @returns {<T>(task: () => T | Promise<T>) => Promise<T>}
  */
 export function serialiser() {
   let last = Promise.resolve()

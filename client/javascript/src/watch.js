@@ -114,7 +114,7 @@ async function* serverSentEvents(exchange, cursor) {
 }
 
 function parseChange({ name, data, cursor }) {
-  if (!['item', 'reset', 'prune', 'ready', 'error'].includes(name)) return undefined
+  if (!['item', 'reset', 'prune', 'partition', 'ready', 'error'].includes(name)) return undefined
   const body = JSON.parse(data)
   if (name === 'item') return { kind: name, item: new Item(body.pk, body), cursor }
   if (name === 'reset') {
@@ -130,6 +130,7 @@ function parseChange({ name, data, cursor }) {
     const { pk, after, upto } = body
     return { kind: name, partitionKey: pk, after, upto, isDeleted: deletedBy(body), cursor }
   }
+  if (name === 'partition') return { kind: name, partitionKey: body.pk, tag: body.tag, cursor }
   if (name === 'ready') return { kind: name, cursor }
   // If the cause persists, the next connection is rejected with an HTTP status, which determines
   // the real error class.

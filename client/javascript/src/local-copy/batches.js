@@ -20,6 +20,7 @@ export function prepare(step, records) {
 
   const { state } = step
   const { receiptEtag, position } = state
+  step.forgetTag()
   state.batches++
   state.batch = { id: randomName().slice(0, 16), receiptEtag }
   position.beforeBatch = position.cursor
@@ -58,7 +59,7 @@ export async function confirm(step, batch, stamp) {
     noteReplacement(step, record)
     const confirmed = record.confirmed(writes[at])
     step.store(record, isInFlight ? confirmed.with({ isSent: false }) : confirmed)
-    step.forgetRefusal(record.key)
+    if (!record.isWaiting) step.forgetRefusal(record.key)
   }
   if (records.some(({ group }) => group)) step.retry([HELD_BACK.code])
 

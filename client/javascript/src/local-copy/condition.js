@@ -16,7 +16,7 @@ export class Condition {
   async until(test, signal, timeoutMs = Infinity) {
     let isLate = false
     let resume
-    const wake = () => resume()
+    const wake = () => resume?.()
     const timeOut = () => {
       isLate = true
       wake()

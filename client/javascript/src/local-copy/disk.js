@@ -1,19 +1,38 @@
-// Coordinates the tabs that share a local copy's database. It orders their steps (atomic changes,
-// see step.js), and notifies all tabs of each step.
+// Coordinates the tabs that share a local copy's store. It orders their commits (atomic changes, see
+// commit.js), and notifies all tabs of each commit.
 //
-// A step commits only if no other step has committed since it read the state, which is enough to
-// make it atomic. The Web Lock around a step only avoids such conflicts, so it is safe to steal.
+// A commit succeeds only if no other commit has succeeded since it read the header, which is enough
+// to make it atomic. The lock around a commit only avoids such conflicts, so it is safe to steal.
 
 import { serialiser } from '../time.js'
+import { Commit } from './commit.js'
 import { Condition } from './condition.js'
-import { closedError } from './connection.js'
 import { Database } from './database.js'
-import { STEP_WAIT_MAX_MS } from './limits.js'
-import { newState } from './state.js'
-import { Step } from './step.js'
+import { KeyRange } from './key-range.js'
+import { STEP_MAX, STEP_WAIT_MAX_MS } from './limits.js'
+import { Layout } from './rows.js'
+import { decodeState, newHeader } from './state.js'
+import { closedError } from './stores/store.js'
+
+/**
+ * @typedef {import('./state.js').Header} Header
+ * @typedef {import('./state.js').State} State
+ *
+ * @typedef {object} Options What this tab has opened the local copy with.
+ * @property {import('./names.js').Scope} scope
+ * @property {import('./indexes.js').Definitions} indexes
+ * @property {Function} [merge]
+ * @property {(partitionKey: string) => unknown} [include]
+ * @property {boolean} [newestFirst]
+ * @property {boolean} [isFeed]
+ */
 
 export class Disk {
-  /** The local copy's state (see state.js), as of the last commit that this tab knows of. */
+  /**
+   * The local copy's header, as of the last commit that this tab knows of.
+   *
+   * @type {Header}
+   */
   state
   /**
    * The condition variable that all tasks of this local copy wait on. It is notified after each
@@ -21,45 +40,62 @@ export class Disk {
    */
   condition = new Condition()
   /**
-   * A callback that receives the sort keys of the changed items after each commit of any tab,
+   * A callback that receives the changed items (see `Commit.changed`) after each commit of any tab,
    * before `condition` is notified.
    */
   onChange
-  #database
   #channel
   #closing = new AbortController()
   #inTurn = serialiser()
   #changeSets = new Set()
+  /** How often `hold` has been called for each partition, without a release. */
+  #holds = new Map()
+  /** The stored texts of the held and the pending partitions' states, at the header's revision. */
+  #texts = new Map()
+  #states = new Map()
+  #lastEditsAtOpen = new Map()
 
   /**
-   * Opens the local copy with the database name `name`, and creates it if needed. Writes nothing if
-   * it already exists, because the device's storage may be full.
+   * Opens the local copy with the name `name`, and creates it if needed. Writes nothing if it
+   * already exists, because the device's storage may be full.
+   *
+   * @param {import('./stores/store.js').Storage} storage
+   * @param {string} name
+   * @param {Options} options
    */
-  static async open(name) {
-    const database = await Database.open(name)
+  static async open(storage, name, options) {
+    const store = await storage.open(name)
+    let disk
     try {
-      let state
-      while (!(state = await database.state()) || state.isErased) {
-        await database.commit(newState((state?.revision ?? 0) + 1), {}, 'strict')
+      let header
+      while (!(header = await store.header()) || header.isErased) {
+        const fresh = newHeader((header?.revision ?? 0) + 1)
+        await store.commit(fresh, { clears: [], rows: [] }, 'strict')
       }
-      return new Disk(name, database, state)
+
+      disk = new Disk(storage, name, store, header, options)
+      if (!options.scope.isPrefix) disk.hold(options.scope.key)
+      disk.#show(header, await disk.#textsAt(header), [])
+      return disk
     } catch (error) {
-      database.close()
+      disk?.close()
+      store.close()
       throw error
     }
   }
 
   /**
-   * Erases the local copy with the database name `name`, unless `check` throws. This tab need not
-   * have the copy open. Does nothing if the copy does not exist.
+   * Erases the local copy with the name `name`, unless `check` throws. This tab need not have the
+   * copy open. Does nothing if the copy does not exist.
    */
-  static async eraseNamed(name, check) {
-    const database = await Database.openExisting(name)
-    if (!database) return
-    const state = await database.state()
-    if (!state || state.isErased) return database.delete()
+  static async eraseNamed(storage, name, check) {
+    const store = await storage.openExisting(name)
+    if (!store) return
+    const header = await store.header()
+    if (!header || header.isErased) return store.delete()
 
-    const disk = new Disk(name, database, state)
+    // Without options, only the header is read, which is the same in all versions.
+    const disk = new Disk(storage, name, store, header, undefined)
     try {
       await disk.erase(check)
     } catch (error) {
@@ -70,86 +106,145 @@ export class Disk {
     }
   }
 
-  constructor(name, database, state) {
+  constructor(storage, name, store, header, options) {
+    /** @type {import('./stores/store.js').Storage} */
+    this.storage = storage
+    /** @type {import('./stores/store.js').Store} */
+    this.store = store
+    /** @type {Options} */
+    this.options = options
     this.name = name
-    this.state = state
-    this.lastEditAtOpen = state.lastEdit
+    this.state = header
+    this.layout = new Layout(options?.scope)
     this.closed = this.#closing.signal
-    this.#database = database
-    database.keepOpen(() => this.state, (reason) => this.close(reason))
-    this.#channel = new BroadcastChannel(name)
-    this.#channel.onmessage = ({ data: keys }) => this.refresh(keys).catch(() => {})
+    store.keepOpen(() => this.state, (reason) => this.close(reason))
+    this.#channel = storage.channel(name)
+    this.#channel.onmessage = ({ data: changed }) => this.refresh(changed).catch(() => {})
   }
 
-  /** The `Database`, for reads outside a step. Throws if the local copy is closed. */
-  get database() {
-    this.closed.throwIfAborted()
-    return this.#database
+  databaseOf(partitionKey) {
+    return new Database(this.store, this.layout, partitionKey)
   }
 
   /**
-   * Calls `work` with a new `Step`, commits the step's changes atomically, and returns the result
-   * of `work`. The writes of this tab run one at a time. `work` is called again if another tab
-   * commits first.
+   * Keeps a partition's state in memory from the next commit or refresh on. Returns a function that
+   * ends this.
+   */
+  hold(partitionKey) {
+    const holds = this.#holds
+    holds.set(partitionKey, (holds.get(partitionKey) ?? 0) + 1)
+    return () => {
+      if (holds.get(partitionKey) === 1) holds.delete(partitionKey)
+      else holds.set(partitionKey, holds.get(partitionKey) - 1)
+    }
+  }
+
+  /**
+   * Returns the state of a held or pending partition, which must not be modified.
    *
-   * A power failure may undo a `'relaxed'` step, but not a `'strict'` step or any step before it.
+   * @returns {State}
+   */
+  stateOf(partitionKey) {
+    if (!this.#states.has(partitionKey)) {
+      this.#states.set(partitionKey, decodeState(partitionKey, this.#texts.get(partitionKey)))
+    }
+    return this.#states.get(partitionKey)
+  }
+
+  /** Returns the number of a partition's last edit when this tab first read its state. */
+  lastEditAtOpen(partitionKey) {
+    return this.#lastEditsAtOpen.get(partitionKey) ?? 0
+  }
+
+  /** Adds the stored texts of these partitions' states to the Map `texts`, unless it has them. */
+  async readStates(partitionKeys, texts) {
+    const unread = partitionKeys.filter((key) => !texts.has(key))
+    if (!unread.length) return
+
+    const read = await this.store.get('partitions', unread.map((key) => this.layout.spaceOf(key)))
+    for (const [at, key] of unread.entries()) {
+      texts.set(key, read[at])
+      if (this.#lastEditsAtOpen.has(key)) continue
+      this.#lastEditsAtOpen.set(key, decodeState(key, read[at]).lastEdit)
+    }
+  }
+
+  /** Calls `visit` with the stored state of each partition, in the order of their keys. */
+  async forEachState(visit) {
+    for (let range = KeyRange.of();;) {
+      const texts = await this.store.list('partitions', range, STEP_MAX.items)
+      const states = texts.map((text) => decodeState(undefined, text))
+      states.forEach(visit)
+      if (states.length < STEP_MAX.items) return
+      range = range.beyond(this.layout.spaceOf(states.at(-1).partitionKey))
+    }
+  }
+
+  /**
+   * Calls `work` with a new `Commit`, stores its changes atomically, and returns the result of
+   * `work`. The writes of this tab run one at a time. `work` is called again if another tab commits
+   * first.
+   *
+   * A power failure may undo a `'relaxed'` commit, but not a `'strict'` commit or any before it.
    *
    * @template T
-   * @param {(step: Step) => T | Promise<T>} work
+   * @param {(commit: Commit) => T | Promise<T>} work
+   * @param {import('./stores/store.js').Durability} [durability]
    * @returns {Promise<T>}
    */
   write(work, durability = 'strict') {
     return this.#exclusively(async (isStolen) => {
       for (;;) {
-        const step = new Step(this.#database, await this.#readState())
-        const result = await work(step)
-        step.state.revision++
+        const header = await this.#readHeader()
+        const commit = new Commit(this, header, await this.#textsAt(header))
+        const result = await work(commit)
+        const changes = await commit.finish()
 
         // Notify other tabs before the commit, because this tab may be closed during it. They wait
         // for the lock before they read.
-        const keys = [...step.changed]
-        this.#channel.postMessage(keys)
-        if (!(await this.#database.commit(step.state, step.pending, durability))) continue
+        const { changed, state, texts } = commit
+        this.#channel.postMessage(changed)
+        if (!(await this.store.commit(state, changes, durability))) continue
         // Notify again, because a tab that stole the lock may have read before the commit.
-        if (isStolen()) this.#channel.postMessage(keys)
-        if (!step.state.isErased) this.#show(step.state, keys)
+        if (isStolen()) this.#channel.postMessage(changed)
+        if (!state.isErased) this.#show(state, texts, changed)
         return result
       }
     })
   }
 
-  /**
-   * Calls `read` with a Set, and returns its result. Until `read` finishes, the sort key of every
-   * item that changes is added to the Set.
-   */
-  notingChanges(read) {
-    const changed = new Set()
-    this.#changeSets.add(changed)
-    return read(changed).finally(() => this.#changeSets.delete(changed))
+  /** See `PartitionDisk.notingChanges`. */
+  notingChanges(partitionKey, read) {
+    const changeSet = { partitionKey, keys: new Set() }
+    this.#changeSets.add(changeSet)
+    return read(changeSet.keys).finally(() => this.#changeSets.delete(changeSet))
   }
 
   /**
-   * Waits for the steps in progress, reloads the state, notifies listeners of `changedKeys`, and
-   * returns the state.
+   * Waits for the commits in progress, reloads the header, notifies listeners of the items
+   * `changed`, and returns the header.
+   *
+   * @returns {Promise<Header>}
    */
-  refresh(changedKeys = []) {
+  refresh(changed = []) {
     return this.#exclusively(async () => {
-      this.#show(await this.#readState(), changedKeys)
-      return this.state
+      const header = await this.#readHeader()
+      this.#show(header, await this.#textsAt(header), changed)
+      return header
     })
   }
 
-  /**
-   * Deletes the local copy and closes it, unless `check` throws for the current state. Returns the
-   * last state before the deletion.
-   */
+  /** Waits for the commits in progress, and then calls the store's `setSuspended`. */
+  setSuspended(isSuspended) {
+    return this.#inTurn(() => this.store.setSuspended(isSuspended))
+  }
+
+  /** Deletes the local copy and closes it, unless the async `check` throws for its header. */
   async erase(check) {
-    let last
     try {
-      await this.write((step) => {
-        last = step.state
-        check(last)
-        step.state = { revision: last.revision, isErased: true }
+      await this.write(async (commit) => {
+        await check(commit.state)
+        commit.state = { revision: commit.state.revision, isErased: true }
       })
     } catch (error) {
       // Continue on a full device: deleting the database needs no space, and no other tab can have
@@ -158,8 +253,7 @@ export class Disk {
     }
 
     this.close()
-    await this.#inTurn(() => this.#database.delete())
-    return last
+    await this.#inTurn(() => this.store.delete())
   }
 
   /**
@@ -170,25 +264,45 @@ export class Disk {
     if (this.closed.aborted) return
     this.#closing.abort(reason ?? closedError())
     this.#inTurn(() => {
-      this.#database.close()
+      this.store.close()
       this.#channel.close()
     })
-    this.#show(this.state, [])
+    this.#show(this.state, this.#texts, [])
   }
 
-  #show(state, changedKeys) {
-    this.state = state
-    for (const changed of this.#changeSets) changedKeys.forEach((key) => changed.add(key))
+  #show(header, texts, changed) {
+    for (const key of this.#states.keys()) {
+      if (!texts.has(key) || texts.get(key) !== this.#texts.get(key)) this.#states.delete(key)
+    }
+    this.state = header
+    this.#texts = texts
+
+    for (const { partitionKey, keys } of this.#changeSets) {
+      const [, sortKeys = []] = changed.find(([key]) => key === partitionKey) ?? []
+      for (const key of sortKeys) keys.add(key)
+    }
     // Report no keys after closing, because a listener could not read these items.
-    this.onChange?.(this.closed.aborted ? [] : changedKeys)
+    this.onChange?.(this.closed.aborted ? [] : changed)
     this.condition.notify()
   }
 
-  async #readState() {
-    const state = await this.#database.state()
-    if (state?.identity === this.state.identity) return state
+  async #readHeader() {
+    const header = await this.store.header()
+    if (header?.identity === this.state.identity) return header
     this.close()
     throw this.closed.reason
+  }
+
+  /** Returns the texts of the held and the pending partitions. Reads only what may have changed. */
+  async #textsAt(header) {
+    if (!this.options) return new Map()
+    const keys = [...new Set([...this.#holds.keys(), ...header.pending])]
+    const known = keys.filter((key) =>
+      header.revision === this.state.revision && this.#texts.has(key)
+    )
+    const texts = new Map(known.map((key) => [key, this.#texts.get(key)]))
+    await this.readStates(keys, texts)
+    return texts
   }
 
   async #exclusively(task) {
@@ -204,7 +318,7 @@ export class Disk {
     const lock = { release: undefined, isStolen: false }
     return new Promise((resolve, reject) => {
       const hold = () => new Promise((release) => resolve(Object.assign(lock, { release })))
-      navigator.locks.request(this.name, options, hold).catch((error) => {
+      this.storage.lock(this.name, options, hold).catch((error) => {
         lock.isStolen = true
         reject(error)
       })

@@ -4,9 +4,11 @@
 // then gives up its step, so that nothing else waits, and begins a new step afterwards. Later edits
 // of the same items wait for it, so that the edits of an item keep their order.
 
+import { Conflict } from '../errors.js'
 import * as groups from './groups.js'
 import { Merges } from './merges.js'
-import { Record, same, valuesOf } from './record.js'
+import * as moves from './moves.js'
+import { Record, same, valuesOf, without } from './record.js'
 
 /** @typedef {import('./seen.js').Read} Read */
 /** @typedef {import('./step.js').Step} Step */
@@ -39,7 +41,7 @@ export class Editor {
   #pending = new Map()
 
   /**
-   * @param {import('./disk.js').Disk} disk
+   * @param {import('./partition-disk.js').PartitionDisk} disk
    * @param {import('./seen.js').Seen} seen
    * @param {object} options
    * @param {string} options.partitionKey
@@ -114,7 +116,7 @@ export class Editor {
       const [old] = await step.records([key])
       const from = old.shown(now)
       const isCurrent = awaited && same(awaited.from, from)
-      const value = isCurrent ? awaited?.value : change(old, old.read(now, step.state.revision))
+      const value = isCurrent ? awaited?.value : change(old, old.read(now, step.revision - 1))
       if (value instanceof Promise) {
         // The failure is thrown when the promise is awaited, which may be a moment later.
         value.catch(() => {})
@@ -132,16 +134,59 @@ export class Editor {
   revert(sortKey) {
     return this.#run([sortKey], async (step) => {
       const [record] = await step.records([sortKey])
+      for (const source of await moves.sourcesOf(step, record)) {
+        if (source.record.isWaiting) this.#revert(source.step, source.record)
+      }
+
       const written = new Map()
       for (
         const old of await step.records([sortKey, ...await groups.prepareRevert(step, record)])
       ) {
-        const refusal = step.state.refused.get(old.key)?.code
-        const reverted = step.store(old, old.reverted(step.nextEdit(this.#instance), refusal))
+        const reverted = this.#revert(step, old)
         if (!this.#seen.lastRead(old.key)) continue
         written.set(old.key, reverted.read(this.#expiryTime(), step.revision))
       }
       return written
+    })
+  }
+
+  /**
+   * Moves the item `from` of this editor's partition to the item `to` of the partition of `target`.
+   *
+   * @param {string} from
+   * @param {Editor} target
+   * @param {string} to
+   */
+  move(from, target, to) {
+    const parts = [{ editor: this, keys: [from] }, { editor: target, keys: [to] }]
+    return this.#runAcross(parts, async (step, [, targetBases]) => {
+      const now = this.#expiryTime()
+      const [source] = await step.records([from])
+      const moved = source.read(now, step.revision)
+      if (!moved.values.length) {
+        const message = `${JSON.stringify(from)} cannot be moved, because it does not exist`
+        throw new Conflict(message, { code: 'NoSuchKey' })
+      }
+      if (target === this && to === from) return [new Map(), new Map()]
+
+      const targetStep = await step.commit.step(target.#partitionKey)
+      const read = targetBases.get(to)?.read
+      const write = (/** @type {Record} */ old) => {
+        const isConcurrent = read && old.hasChangedSince(read, now, target.#instance)
+        const unseen = isConcurrent ? without(old.shown(now), read.values ?? []) : []
+        const edit = targetStep.nextEdit(target.#instance)
+        return old.movedHere(moved, unseen, edit, now, { hasMerge: Boolean(this.#merge) })
+      }
+      const remove = (/** @type {Record} */ old) =>
+        old.edited([], step.nextEdit(this.#instance), now, { isUpdate: false, hasMerge: false })
+
+      await moves.store(
+        { step, key: from, edit: remove },
+        { step: targetStep, key: to, edit: write },
+        moved.values.length,
+      )
+      const gone = { values: [], expires: [], revision: step.revision }
+      return [new Map([[from, gone]]), new Map([[to, moved]])]
     })
   }
 
@@ -156,6 +201,16 @@ export class Editor {
     this.#seen.noteRead(key, read)
     const pending = this.#pending.get(key)
     if (pending?.edit.hasWaited) pending.basis = { read }
+  }
+
+  /**
+   * @param {Step} step
+   * @param {Record} old
+   * @returns {Record}
+   */
+  #revert(step, old) {
+    const refusal = step.state.refused.get(old.key)?.code
+    return step.store(old, old.reverted(step.nextEdit(this.#instance), refusal), { move: null })
   }
 
   /**
@@ -179,45 +234,82 @@ export class Editor {
    * @param {(step: Step, bases: Map<string, Basis>) => Promise<Map<string, Read>>} work
    * @param {Map<string, Basis>} [given] Further bases to update with the result of `work`.
    */
-  async #run(keys, work, given) {
+  #run(keys, work, given) {
+    const parts = [{ editor: this, keys, given }]
+    return this.#runAcross(parts, async (step, [bases]) => [await work(step, bases)])
+  }
+
+  /**
+   * Does what `#run` does for an edit of several partitions. The bases that `work` gets and the
+   * reads that it returns are lists with an element for each of the `parts`.
+   *
+   * @param {{ editor: Editor, keys: string[], given?: Map<string, Basis> }[]} parts
+   * @param {(step: Step, bases: Map<string, Basis>[]) => Promise<Map<string, Read>[]>} work
+   */
+  async #runAcross(parts, work) {
     const edit = new PendingEdit()
-    /** @type {Set<PendingEdit>} */
-    const earlier = new Set()
-    /** @type {Map<string, Basis>} */
-    const bases = new Map()
-    for (const key of keys) {
-      const pending = this.#pending.get(key)
-      const basis = pending?.basis ?? { read: this.#seen.lastRead(key) }
-      if (pending) earlier.add(pending.edit)
-      bases.set(key, basis)
-      this.#pending.set(key, { edit, basis })
-    }
+    const bases = parts.map(({ editor, keys }) => editor.#enqueue(edit, keys))
 
     const attempt = () =>
       this.#disk.write((step) => {
-        const unfinished = [...earlier].filter(({ isOver }) => !isOver)
+        const unfinished = [...edit.earlier].filter(({ isOver }) => !isOver)
         if (!unfinished.length) return work(step, bases)
         throw new Suspension(() => Promise.all(unfinished.map(({ end }) => end)))
       })
 
     try {
       let writing = attempt()
-      this.lastStep = writing.catch(() => {})
+      for (const { editor } of parts) editor.lastStep = writing.catch(() => {})
       while (await writing.then(() => false, (thrown) => edit.waitOut(thrown))) writing = attempt()
 
-      for (const [key, read] of await writing) {
-        const isReadSince = bases.has(key) && bases.get(key) !== this.#pending.get(key)?.basis
-        if (!isReadSince) this.#seen.noteEdit(key, read)
-        for (const basis of [bases.get(key), given?.get(key)]) if (basis) basis.read = read
+      for (const [at, written] of (await writing).entries()) {
+        parts[at].editor.#noteWritten(written, bases[at], parts[at].given)
       }
     } finally {
-      for (const key of keys) if (this.#pending.get(key)?.edit === edit) this.#pending.delete(key)
+      for (const { editor, keys } of parts) {
+        const pending = editor.#pending
+        for (const key of keys) if (pending.get(key)?.edit === edit) pending.delete(key)
+      }
       edit.finish()
+    }
+  }
+
+  /**
+   * Makes `edit` the newest edit of `keys`, and returns their bases.
+   *
+   * @param {PendingEdit} edit
+   * @param {string[]} keys
+   */
+  #enqueue(edit, keys) {
+    /** @type {Map<string, Basis>} */
+    const bases = new Map()
+    for (const key of keys) {
+      const pending = this.#pending.get(key)
+      const basis = pending?.basis ?? { read: this.#seen.lastRead(key) }
+      if (pending && pending.edit !== edit) edit.earlier.add(pending.edit)
+      bases.set(key, basis)
+      this.#pending.set(key, { edit, basis })
+    }
+    return bases
+  }
+
+  /**
+   * @param {Map<string, Read>} written
+   * @param {Map<string, Basis>} bases
+   * @param {Map<string, Basis>} [given]
+   */
+  #noteWritten(written, bases, given) {
+    for (const [key, read] of written) {
+      const isReadSince = bases.has(key) && bases.get(key) !== this.#pending.get(key)?.basis
+      if (!isReadSince) this.#seen.noteEdit(key, read)
+      for (const basis of [bases.get(key), given?.get(key)]) if (basis) basis.read = read
     }
   }
 }
 
 class PendingEdit {
+  /** @type {Set<PendingEdit>} The edits of the same items that must be stored first. */
+  earlier = new Set()
   isOver = false
   hasWaited = false
   /** @type {(value?: unknown) => void} */
@@ -238,6 +330,7 @@ class PendingEdit {
 
   finish() {
     this.isOver = true
+    this.earlier.clear()
     this.#resolve()
   }
 }

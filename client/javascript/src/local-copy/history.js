@@ -203,6 +203,7 @@ export function awaitsListing({ recovery }, { base, version }) {
  */
 export function forgetStore(step) {
   step.clearHistory()
+  step.forgetTag()
   step.state.position = newPosition()
   step.state.checkpointed = -1
 }

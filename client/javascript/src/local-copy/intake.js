@@ -33,12 +33,12 @@ export class Intake {
    * fetches the device's receipt. `findIntactVersion` receives each reset, and asks the server which
    * checkpoint it still has.
    */
-  constructor(session, merge, signal, { readReceipt, findIntactVersion }) {
+  constructor(session, signal, { readReceipt, findIntactVersion }) {
     this.#readReceipt = readReceipt
     this.#findIntactVersion = findIntactVersion
     this.#session = session
     this.#disk = session.disk
-    this.#merge = merge
+    this.#merge = session.disk.options.merge
     this.#signal = signal
   }
 
@@ -85,6 +85,7 @@ export class Intake {
 
     await this.#write(async (step) => {
       const { state } = step
+      step.forgetTag()
       await history.beginRecovery(step, intact, reset.reason === 'lost')
       state.position = newPosition(reset.cursor)
       state.progress = { received: 0, total: undefined }
@@ -134,7 +135,7 @@ export class Intake {
       const { state } = step
       advance(state.position, cursor, { isReady: true })
       state.contended.clear()
-      state.clockOffsetMs = this.#session.caller.now() - Date.now()
+      step.commit.state.clockOffsetMs = this.#session.caller.now() - Date.now()
       state.progress = state.recovery = undefined
       await batches.endInheritance(step)
       await history.takeCheckpoint(step)
@@ -170,6 +171,7 @@ export class Intake {
 
     if (await this.#hasConflicts(remoteItems)) await this.#checkForCopies()
     await this.#mergeAndStore(remoteItems, async (step, isLast) => {
+      if (items.size) step.forgetTag()
       see(step.state.position, cursor)
       if (!isLast) return
       for (const [key, item] of receipts) await this.#hear(step, key, item)
@@ -239,20 +241,25 @@ export class Intake {
       return
     }
 
-    const known = predecessor ? accountFor(predecessor, old, item, this.#disk.lastEditAtOpen) : old
+    let known = predecessor ? accountFor(predecessor, old, item, this.#disk.lastEditAtOpen) : old
+    // `merge` might let the deletion of a move win over an edit that the target does not contain.
+    const mayMerge = this.#merge && !old.move
+    if (old.move) known = known.with({ expectsMerge: false })
     const merge = (...sides) => merges.resultFor(known, sides)
     const loss = recovery && {
       replaced: old.base.length ? [] : this.#replacedAmong(old.key, item),
       mayBeSent: old.wasTried || recovery.doubtsEdits,
     }
-    const record = known.received(item, this.#merge && merge, loss)
+    const record = known.received(item, mayMerge ? merge : undefined, loss)
     if (merges.missing.has(old.key)) return
 
     const isRelisted = history.awaitsListing(step.state, old)
     step.store(old, record, { isRelisted })
     contended.delete(old.key)
     const hasArrived = record.base.length && (isRelisted || !old.base.length)
-    if (progress && hasArrived) progress.received++
+    for (const each of hasArrived ? [progress, step.commit.state.progress] : []) {
+      if (each) each.received++
+    }
   }
 
   async #hear(step, key, receipt) {

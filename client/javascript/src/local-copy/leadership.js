@@ -1,7 +1,8 @@
 // Elects the leader, the one tab that syncs a local copy. Among the tabs with the highest rank, the
-// tab that was opened or shown last leads. The other tabs queue for a Web Lock. A frozen tab keeps
+// tab that was opened or shown last leads. The other tabs queue for a lock. A frozen tab keeps
 // its locks, so they also ping the leader, and take over if it does not respond.
 
+import { Condition } from './condition.js'
 import { ACCESS_CHECK_INTERVAL_MS, LEADER_PING_MS } from './limits.js'
 
 /**
@@ -9,6 +10,16 @@ import { ACCESS_CHECK_INTERVAL_MS, LEADER_PING_MS } from './limits.js'
  * with its credentials and its `merge` function. A higher rank takes over from a lower rank.
  */
 export const RANK = { cannotRead: 0, cannotWrite: 1, cannotMerge: 2, full: 3 }
+
+/**
+ * Returns the rank that a tab with these options has while its credentials work. It is higher if the
+ * tab has a `merge` function.
+ *
+ * @param {import('./disk.js').Options} options
+ */
+export function bestRankOf({ merge }) {
+  return merge ? RANK.full : RANK.cannotMerge
+}
 
 /** The sync status that a new leader reports while it connects. */
 const CONNECTING = { live: false, offline: false, error: undefined, failedSyncs: undefined }
@@ -26,6 +37,7 @@ export class Leadership {
    */
   rank
   #syncer
+  #storage
   #name
   #closed
   #onReport
@@ -37,39 +49,50 @@ export class Leadership {
   #isLeading = false
   #steals = true
   #hasHeardLeader = true
+  #isSuspended = false
+  #resumption = new Condition()
+  /** The promise of the current term, or of the wait for it. */
+  #turn
 
-  constructor(name, closed, syncer, onReport) {
+  constructor({ storage, name, closed }, syncer, onReport) {
+    this.#storage = storage
     this.rank = syncer.bestRank
     this.#syncer = syncer
     this.#name = `leader of ${name}`
     this.#closed = closed
     this.#onReport = onReport
-    this.#channel = new BroadcastChannel(this.#name)
+    this.#channel = storage.channel(this.#name)
     this.#channel.onmessage = ({ data }) => this.#hear(data)
 
     // After any of these events a connection may be dead, and a hidden tab's timers are slow to
     // notice.
     const on = (target, type, listener) =>
-      target?.addEventListener(type, listener, { signal: closed })
-    on(globalThis, 'online', () => this.#onNetworkChange())
-    on(globalThis, 'offline', () => this.#onNetworkChange())
+      target?.addEventListener?.(type, listener, { signal: closed })
+    on(globalThis, 'online', () => this.networkChanged())
+    on(globalThis, 'offline', () => this.networkChanged())
     on(globalThis.document, 'visibilitychange', () => document.hidden || this.#onShown())
     // Step down, because a frozen tab would keep using some of the site's few connections.
     on(globalThis.document, 'freeze', () => this.#term.abort())
 
-    const pings = setInterval(() => this.#ping(), LEADER_PING_MS)
+    // Without tabs, no leader can freeze, and an idle local copy has no timer that runs often.
+    const pings = storage.hasTabs ? setInterval(() => this.#ping(), LEADER_PING_MS) : undefined
     const checks = setInterval(() => this.#checkAccess(), ACCESS_CHECK_INTERVAL_MS)
     closed.addEventListener('abort', () => {
       clearInterval(checks)
       clearInterval(pings)
       this.#term.abort()
       this.#channel.close()
+      this.#resumption.notify()
     })
   }
 
   /** Runs the syncer whenever this tab becomes the leader, until the copy is closed. */
   async run() {
     while (!this.#closed.aborted) {
+      if (this.#isSuspended) {
+        await this.#resumption.until(() => !this.#isSuspended || this.#closed.aborted)
+        continue
+      }
       this.#term = new AbortController()
       const { signal } = this.#term
       const options = this.#steals ? { steal: true } : { signal }
@@ -77,11 +100,12 @@ export class Leadership {
 
       const publish = (fields) => signal.aborted || this.#publish(fields)
       try {
-        await navigator.locks.request(this.#name, options, () => {
+        this.#turn = this.#storage.lock(this.#name, options, () => {
           this.#isLeading = !signal.aborted
           publish({ ...CONNECTING, rank: this.#syncer.bestRank })
           return this.#syncer.run(signal, publish)
         })
+        await this.#turn
       } catch (error) {
         if (error.name !== 'AbortError') throw error
       }
@@ -101,7 +125,28 @@ export class Leadership {
     if (this.rank > this.report.rank) this.#takeOver()
   }
 
-  #onNetworkChange() {
+  /** Ends this tab's term, and keeps it from leading until `resume`. */
+  async suspend() {
+    this.#isSuspended = true
+    this.#term.abort()
+    this.report = CONNECTING
+    this.#onReport()
+    await this.#turn?.catch(() => {})
+  }
+
+  resume() {
+    this.#isSuspended = false
+    this.restart()
+    this.#resumption.notify()
+  }
+
+  /** Begins a new term in this tab, which has new connections and no backoff. */
+  restart() {
+    this.rank = this.#syncer.bestRank
+    this.#takeOver()
+  }
+
+  networkChanged() {
     if (this.#isLeading) this.#takeOver()
     else this.#checkAccess()
   }
@@ -116,6 +161,7 @@ export class Leadership {
    * does not interrupt the leader.
    */
   async #checkAccess() {
+    if (this.#isSuspended) return
     // A successful read does not prove write access, so do not interrupt a leader whose writes
     // succeed.
     if (this.rank === RANK.cannotWrite && !this.#syncer.hasBlockedItems) return
@@ -130,7 +176,7 @@ export class Leadership {
   }
 
   #ping() {
-    if (this.#isLeading) return
+    if (this.#isLeading || this.#isSuspended) return
     if (!this.#hasHeardLeader) return this.#takeOver()
     this.#hasHeardLeader = false
     this.#channel.postMessage('ping')
@@ -141,7 +187,7 @@ export class Leadership {
       if (message === 'ping') this.#channel.postMessage(this.report)
     } else if (message !== 'ping') {
       this.#hasHeardLeader = true
-      if (this.rank > message.rank) return this.#takeOver()
+      if (this.rank > message.rank && !this.#isSuspended) return this.#takeOver()
       this.report = message
       this.#onReport()
     }

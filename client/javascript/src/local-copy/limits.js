@@ -12,6 +12,8 @@ export const STEP_MAX = { items: 100, bytes: 1 << 20 }
  * read individually, because the attempt would cost more than it can save.
  */
 export const RANGE_READ_KEYS_MIN = 16
+/** The highest count that a read from IndexedDB accepts, which stands for no limit. */
+export const TRANSACTION_READ_MAX = 2 ** 32 - 1
 /**
  * What a local copy remembers of the application's reads: the values of this many `items`, with at
  * most this many `bytes` in base64, and for this many ranges of keys (`spans`) when they were read.
@@ -110,6 +112,26 @@ export const SHORT_LISTING_ITEMS = 500
  * to `longest`.
  */
 export const BACKOFF_MS = { base: 250, longest: 15_000 }
+
+// --- Prefixes
+
+/**
+ * How many partitions of a prefix catch up at a time (`receiving`), and how many others send edits
+ * (`sending`). The remaining partitions wait, and use no memory but their keys.
+ */
+export const VISITS_MAX = { receiving: 4, sending: 8 }
+/**
+ * The number of partitions that have caught up after which their tags are confirmed and stored,
+ * although others are still waiting. An interrupted sync resumes at most this many in vain.
+ */
+export const UNCONFIRMED_TAGS_MAX = 256
+/**
+ * The number of expired items whose partitions are resumed after a listing of tags. Further expired
+ * items are hidden, and are removed after a later listing.
+ */
+export const EXPIRED_ITEMS_MAX = 1_000
+/** The default for the number of changes that a change feed returns at a time. */
+export const FEED_PAGE_ITEMS = 100
 
 // --- Sending
 

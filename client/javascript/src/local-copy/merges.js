@@ -6,6 +6,8 @@ import { Conflict } from '../errors.js'
 import { Content } from '../values.js'
 import { same, valuesOf } from './record.js'
 
+export const KEEP_BOTH = Symbol('KEEP_BOTH')
+
 export class Merges {
   /**
    * The merges that `run` still has to compute. Maps each sort key to its record and its `sides`:
@@ -42,6 +44,7 @@ export class Merges {
   async run() {
     for (const [key, { record, sides }] of this.missing) {
       const values = await this.#merged(record, sides).catch((error) => {
+        if (error === KEEP_BOTH) return
         console.error('troupe-k2v: `merge` has failed, so both values stay:', error)
       })
       this.#results.set(key, { sides, values })
@@ -76,7 +79,10 @@ export class Merges {
     const contentOf = (v) => new Content(this.#partitionKey, { sk: key, v })
     const mergeBase = Object.assign(contentOf(base ?? []), { isUnknown: !base })
     if (!base) forbidReads(mergeBase)
-    return valuesOf(await this.#merge(mergeBase, contentOf(local), contentOf(remote)))
+    const result = await this.#merge(mergeBase, contentOf(local), contentOf(remote))
+    // This abandons the whole merge, which may consist of several calls.
+    if (result === KEEP_BOTH) throw result
+    return valuesOf(result)
   }
 }
 

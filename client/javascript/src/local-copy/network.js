@@ -38,11 +38,11 @@ export class Network {
   }
 
   /**
-   * Opens one watch connection for `partitions`, and yields its changes. Does not reconnect, and
-   * always ends by throwing.
+   * Opens one watch connection with the fields `scope` in its request, and yields its changes. Does
+   * not reconnect, and always ends by throwing.
    */
-  async *watch(partitions, cursor, signal, onBytes) {
-    const call = { ...watchCall({ partitions }, cursor, true, signal), needsNoSlot: true, onBytes }
+  async *watch(scope, cursor, signal, onBytes) {
+    const call = { ...watchCall(scope, cursor, !scope.tags, signal), needsNoSlot: true, onBytes }
     const exchange = await this.diagnosed(this.#caller.openStream(call))
     try {
       yield* changesOf(call, exchange, cursor)
@@ -60,7 +60,7 @@ export class Network {
    * still has everything that the id covers.
    */
   async resetFor(partitionKey, eventId, signal) {
-    for await (const first of this.watch([partitionKey], eventId, signal)) {
+    for await (const first of this.watch({ partitions: [partitionKey] }, eventId, signal)) {
       return first.kind === 'reset' ? first : undefined
     }
   }
@@ -137,7 +137,9 @@ export class Network {
    */
   async #corsError(cause) {
     const { origin } = this.#caller.endpoint
-    if (origin === location.origin || !(cause.cause instanceof TypeError)) return undefined
+    // Only a page has a location, and only a page is subject to CORS.
+    const page = globalThis.location?.origin
+    if (!page || origin === page || !(cause.cause instanceof TypeError)) return undefined
 
     const wasSuspected = this.#suspected.has(origin)
     try {
@@ -150,8 +152,7 @@ export class Network {
     }
     if (!wasSuspected) return undefined
 
-    const message =
-      `${origin} answers, but without the CORS headers that ${location.origin} needs: ` +
+    const message = `${origin} answers, but without the CORS headers that ${page} needs: ` +
       `set a rule with \`troupe bucket cors ${this.#caller.bucket}\``
     return new Unavailable(message, { code: 'CorsBlocked', cause })
   }
@@ -163,7 +164,7 @@ export class Network {
    */
   #limits() {
     const url = `${this.#caller.endpoint.origin}/`
-    const isMultiplexed = performance.getEntries()
+    const isMultiplexed = (performance.getEntries?.() ?? [])
       .some(({ name, nextHopProtocol }) => name.startsWith(url) && /^h[23]/.test(nextHopProtocol))
     return isMultiplexed ? CONNECTIONS_MAX.http2 : CONNECTIONS_MAX.http1
   }

@@ -9,6 +9,7 @@ export class OwnWatch {
   #network
   #signal
   #endTurn
+  #mayStayOpen
   #over = new AbortController()
   #condition = new Condition()
   #inbox = []
@@ -19,9 +20,11 @@ export class OwnWatch {
 
   /**
    * Creates an unopened watch. The caller must first wait for its turn to use a connection
-   * (`Network.takeTurn`). The watch calls `endTurn` when it no longer needs the turn.
+   * (`Network.takeTurn`). The watch calls `endTurn` when it no longer needs the turn. Unless it
+   * `mayStayOpen`, the watch ends when it has caught up.
    */
-  constructor(network, endTurn, signal) {
+  constructor(network, endTurn, signal, { mayStayOpen }) {
+    this.#mayStayOpen = mayStayOpen
     this.#network = network
     this.#endTurn = endTurn
     this.#signal = signal
@@ -32,9 +35,9 @@ export class OwnWatch {
    * Opens the watch, and yields its changes in arrays. Ends when the partition has been quiet for a
    * while, or when the connection is needed for other local copies.
    */
-  async *changes(partitionKey, cursor) {
+  async *changes(scope, cursor) {
     this.#signal.throwIfAborted()
-    this.#listen(partitionKey, cursor).then(() => this.close(), (error) => this.close(error))
+    this.#listen(scope, cursor).then(() => this.close(), (error) => this.close(error))
 
     for (;;) {
       await this.#condition.until(
@@ -49,18 +52,18 @@ export class OwnWatch {
     if (this.#failure) throw this.#failure
   }
 
-  async #listen(partitionKey, cursor) {
+  async #listen(scope, cursor) {
     const { signal } = this.#over
     const hasRoom = () => this.#inbox.length < STEP_MAX.items && this.#inboxBytes < STEP_MAX.bytes
     let turnEnd
 
-    for await (const change of this.#network.watch([partitionKey], cursor, signal)) {
+    for await (const change of this.#network.watch(scope, cursor, signal)) {
       this.#inbox.push(change)
       this.#inboxBytes += sizeOf(change.item?.values ?? [])
       this.#condition.notify()
 
       if (change.kind === 'ready' && !this.#hasSlot) {
-        this.#hasSlot = await this.#network.reserveSlot('own', signal)
+        this.#hasSlot = this.#mayStayOpen && await this.#network.reserveSlot('own', signal)
         if (!this.#hasSlot) return
         this.#endTurn()
       }

@@ -1,18 +1,18 @@
 // Keeps the local copy up to date, independently of the sender. Each iteration ("round") catches up
 // on the copy's own watch, keeps that watch open while changes arrive, and then waits on the shared
-// watch of idle copies until the partition changes again.
+// watch of idle copies until the partition changes again. A partition of a prefix closes its watch
+// as soon as it has caught up, and waits for the directory instead.
 
-import { ENDED_CREDENTIALS } from '../call.js'
-import { Denied, InvalidRequest, Unavailable } from '../errors.js'
-import { backoff, pause } from '../time.js'
+import { InvalidRequest } from '../errors.js'
 import * as batches from './batches.js'
 import { findIntactVersion } from './history.js'
 import { Intake } from './intake.js'
-import { BACKOFF_MS, IDLE_MAX_MS, SHORT_LISTING_ITEMS, SILENCE_UNTIL_OFFLINE_MS } from './limits.js'
+import { IDLE_MAX_MS, SHORT_LISTING_ITEMS } from './limits.js'
 import { Network } from './network.js'
 import { OwnWatch } from './own-watch.js'
 import { eventIdOf, proofOf } from './position.js'
 import * as remote from './remote.js'
+import { schedule } from './session.js'
 
 export class Receiver {
   /**
@@ -22,15 +22,16 @@ export class Receiver {
   /** The number of `sync` calls that had been made when the current watch was started. */
   asked = 0
   #session
-  #merge
+  #visit
   #network
   #round = new AbortController()
   #intake
   #hasAskedTotal = false
 
-  constructor(session, merge) {
+  /** `visit` is the partition's `Visit` in a copy of a prefix, and otherwise undefined. */
+  constructor(session, visit) {
     this.#session = session
-    this.#merge = merge
+    this.#visit = visit
     this.#network = Network.of(session.caller)
     session.signal.addEventListener('abort', () => this.restart())
   }
@@ -48,7 +49,7 @@ export class Receiver {
     while (!session.signal.aborted) {
       this.#round = new AbortController()
       const { signal } = this.#round
-      this.#intake = new Intake(session, this.#merge, signal, {
+      this.#intake = new Intake(session, signal, {
         readReceipt: () => this.#readReceipt(signal),
         findIntactVersion: (reset) => this.#findIntactVersion(reset, signal),
       })
@@ -60,7 +61,7 @@ export class Receiver {
       } catch (error) {
         if (signal.aborted) continue
         this.restart()
-        await this.#backOff(error)
+        await session.backOffWatch(error, this.asked)
       }
     }
   }
@@ -80,12 +81,16 @@ export class Receiver {
     this.asked = (await session.disk.refresh()).asked
     await this.#intake.forgetBases()
 
-    this.#reportSilence(signal)
-    const watch = new OwnWatch(this.#network, await this.#network.takeTurn(signal), signal)
+    session.reportSilence(signal, () => this.isReady)
+    const endTurn = await this.#network.takeTurn(signal)
+    const watch = new OwnWatch(this.#network, endTurn, signal, { mayStayOpen: !this.#visit })
     await this.#checkReceipt(signal)
 
     const eventId = eventIdOf(session.disk.state.position)
-    for await (const changes of watch.changes(session.partition.key, eventId)) {
+    const reverse = session.disk.options.newestFirst || undefined
+    const scope = { partitions: [session.partition.key], reverse }
+    this.#visit?.beginWatch()
+    for await (const changes of watch.changes(scope, eventId)) {
       refuseOtherStore(changes[0])
       // Free the connection for the requests that find out what the server has lost.
       if (changes[0].reason === 'lost') watch.close()
@@ -95,25 +100,12 @@ export class Receiver {
       if (this.isReady && session.disk.state.predecessor) return this.restart()
       session.receiving.clear()
       this.#report({ isReceiving: !this.isReady })
-      this.#askTotal()
+      if (!this.#visit) this.#askTotal()
     }
   }
 
-  async #backOff(error) {
-    const session = this.#session
-    // A node ends a watch when its credentials become invalid. That is not an outage: the next
-    // watch renews the credentials, or is denied.
-    const hasOutlivedCredentials = error instanceof Unavailable &&
-      [...ENDED_CREDENTIALS, 'AccessDenied'].includes(error.code)
-    if (hasOutlivedCredentials) return backoff(1, BACKOFF_MS, session.signal)
-
-    session.isFollowing = false
-    if (error instanceof Denied) session.caller.suspectCredentials()
-    await session.backOff(session.receiving, error, this.asked)
-    if (error instanceof Denied) await session.caller.renewSuspectCredentials(session.signal)
-  }
-
   async #idle(signal) {
+    if (this.#visit) return this.#visit.idle(signal)
     const { partition, disk } = this.#session
     schedule(IDLE_MAX_MS, signal, () => this.restart())
     await this.#network.sharedStream.changed(partition.key, eventIdOf(disk.state.position), signal)
@@ -122,22 +114,6 @@ export class Receiver {
   #report({ isReceiving }) {
     this.#session.isReceiving = isReceiving
     this.#session.report()
-  }
-
-  /**
-   * Reports the local copy as offline if the endpoint does not respond within
-   * `SILENCE_UNTIL_OFFLINE_MS`. Without this, requests on a network that drops packets would take
-   * minutes to fail.
-   */
-  #reportSilence(signal) {
-    const session = this.#session
-    const began = performance.now()
-    schedule(SILENCE_UNTIL_OFFLINE_MS, signal, () => {
-      const { origin, answeredAt } = session.caller.endpoint
-      if (answeredAt > began || this.isReady) return
-      session.receiving.last ??= new Unavailable(`${origin} does not answer`)
-      session.report()
-    })
   }
 
   async #checkReceipt(signal) {
@@ -162,6 +138,8 @@ export class Receiver {
   async #findIntactVersion(reset, signal) {
     const { partition, disk } = this.#session
     if (reset.reason === 'new') await this.#checkStore(signal)
+    // A change feed takes the server's side after a loss, as if its cursor had only expired.
+    if (disk.options.isFeed) return disk.state.versions
     const resetFor = (eventId) => this.#network.resetFor(partition.key, eventId, signal)
     return findIntactVersion(disk.database, resetFor)
   }
@@ -202,14 +180,9 @@ export class Receiver {
   }
 }
 
-function refuseOtherStore(change) {
+export function refuseOtherStore(change) {
   if (!change?.isForeign) return
   const message = 'this local copy belongs to another bucket or cluster, so it syncs nothing: ' +
     'correct the address, call `erase` to start over, or call `acceptStore` to upload its items here'
   throw new InvalidRequest(message, { code: 'UnknownStore' })
-}
-
-/** Calls `task` after `ms`, unless `signal` is aborted first. */
-function schedule(ms, signal, task) {
-  pause(ms, signal).then(task, () => {})
 }

@@ -103,6 +103,27 @@ export class Record {
   /** The instance whose application has written `local` as it is now, if any. */
   writtenBy = ''
 
+  /**
+   * The move that has deleted the item's values, until the server confirms the deletion.
+   *
+   * @type {import('./moves.js').Move | undefined}
+   */
+  move = undefined
+  /**
+   * The items that were moved to this unsent item.
+   *
+   * @type {import('./moves.js').Place[]}
+   */
+  movedFrom = []
+  /**
+   * The lookups that indexes.js has derived from `local`.
+   *
+   * @type {string[]}
+   */
+  indexEntries = []
+  /** In a change feed, the revision of the item's unacknowledged change, or 0. */
+  queued = 0
+
   constructor(fields) {
     Object.assign(this, fields)
   }
@@ -121,7 +142,12 @@ export class Record {
   }
 
   get isSendable() {
-    return this.differs && !this.isInDoubt && !this.deferred
+    return this.differs && !this.isInDoubt && !this.deferred && !this.isWaiting
+  }
+
+  /** Whether the item's deletion waits until the server has the target of its move. */
+  get isWaiting() {
+    return Boolean(this.move?.isWaiting)
   }
 
   /**
@@ -231,6 +257,22 @@ export class Record {
       expires: isUpdate ? latest(this.read(now).expires) : null,
       isInDoubt: this.isInDoubt && isUpdate,
       expectsMerge: hasMerge || (this.expectsMerge && isUpdate),
+      edits: this.#editsWith(edit),
+    })
+    return record.#withDeferredReviewed(edit)
+  }
+
+  /**
+   * Returns the record after the item that the application sees as `moved` has been moved here. The
+   * values in `unseen` stay as siblings.
+   */
+  movedHere(moved, unseen, edit, now, { hasMerge }) {
+    const record = this.with({
+      local: union(moved.values, unseen, this.#hidden(now)),
+      own: moved.values.slice(0, 1),
+      expires: latest(moved.expires),
+      isInDoubt: false,
+      expectsMerge: hasMerge,
       edits: this.#editsWith(edit),
     })
     return record.#withDeferredReviewed(edit)

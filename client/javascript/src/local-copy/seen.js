@@ -4,7 +4,7 @@
 // at which a range of keys was read. Forgetting errs on the safe side: it can make an edit keep a
 // value that the application has seen, but never replace a value that the application has not seen.
 
-import { utf8 } from '../encoding.js'
+import { byteString } from './key-range.js'
 import { SEEN_MAX } from './limits.js'
 import { sizeOf } from './record.js'
 
@@ -38,7 +38,7 @@ export class Seen {
    */
   lastRead(key) {
     const read = this.#recent.get(key)
-    const revision = this.#spans.revisionAt(comparable(utf8(key)))
+    const revision = this.#spans.revisionAt(byteString(key))
     if (revision === UNREAD || (read && read.revision >= revision)) return read
     // If nothing has been forgotten since the listing, the item was missing from it.
     return { values: revision > this.#forgottenUpto ? [] : undefined, expires: [], revision }
@@ -70,7 +70,7 @@ export class Seen {
       const [[oldestKey, { revision }]] = this.#recent
       this.#drop(oldestKey)
       this.#forgottenUpto = Math.max(this.#forgottenUpto, revision)
-      this.#spans.add(comparable(utf8(oldestKey)), revision)
+      this.#spans.add(byteString(oldestKey), revision)
     }
     this.#boundSpans()
   }
@@ -78,11 +78,11 @@ export class Seen {
   /**
    * Records that a range was listed. Its existing items must also be passed to `noteRead`.
    *
-   * @param {{ low: Uint8Array, high: Uint8Array }} range
+   * @param {{ low: string, high: string }} range
    * @param {number} revision
    */
   noteListing({ low, high }, revision) {
-    this.#spans.assign(comparable(low), comparable(high), revision)
+    this.#spans.assign(low, high, revision)
     this.#boundSpans()
   }
 
@@ -96,7 +96,7 @@ export class Seen {
     if (this.#spans.size <= SEEN_MAX.spans) return
 
     // A joined span must not look newer than a recent read of a key within it.
-    for (const [key, { revision }] of this.#recent) this.#spans.add(comparable(utf8(key)), revision)
+    for (const [key, { revision }] of this.#recent) this.#spans.add(byteString(key), revision)
     this.#forgottenUpto = Math.max(this.#forgottenUpto, this.#spans.newest())
     while (this.#spans.size > SEEN_MAX.spans / 2) this.#spans.joinPairs()
   }
@@ -169,13 +169,4 @@ class Spans {
     }
     return low
   }
-}
-
-/**
- * Returns a string that is ordered like `bytes`.
- *
- * @param {Uint8Array} bytes
- */
-function comparable(bytes) {
-  return Array.from(bytes, (byte) => String.fromCharCode(byte)).join('')
 }

@@ -11,6 +11,7 @@ import { encodeReceipt, shortId } from './receipt.js'
 import { same, without } from './record.js'
 import * as remote from './remote.js'
 import { summaryOf } from './session.js'
+import { hasSendable } from './state.js'
 
 export const PASSING_REFUSALS = [
   'AccessDenied',
@@ -283,10 +284,6 @@ export class Sender {
     rewind(state.position)
     this.#receiver.restart()
   }
-}
-
-function hasSendable({ unsent, blocked }) {
-  return unsent > blocked.size
 }
 
 function isSyncWaiting({ asked, answered }) {

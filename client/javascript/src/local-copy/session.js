@@ -1,12 +1,13 @@
 // The state that the receiver and the sender share while their tab is the leader, the one tab that
-// syncs.
+// syncs. The directory of a prefix has a session of its own, whose `disk` is the whole `Disk`.
 
+import { ENDED_CREDENTIALS } from '../call.js'
 import { randomName } from '../encoding.js'
-import { Conflict, Denied, isTransient, SlowDown } from '../errors.js'
-import { Partition } from '../partition.js'
-import { pause } from '../time.js'
+import { Conflict, Denied, isTransient, SlowDown, Unavailable } from '../errors.js'
+import { callerOf } from '../prefix.js'
+import { backoff, pause } from '../time.js'
 import { RANK } from './leadership.js'
-import { BACKOFF_MS, LAG_MAX_MS, LOSSES } from './limits.js'
+import { BACKOFF_MS, LAG_MAX_MS, LOSSES, SILENCE_UNTIL_OFFLINE_MS } from './limits.js'
 import { Turns } from './turns.js'
 
 export class Session {
@@ -34,7 +35,7 @@ export class Session {
    */
   constructor(partition, disk, bestRank, term, publish) {
     this.partition = partition
-    this.caller = Partition.callerOf(partition)
+    this.caller = callerOf(partition)
     this.disk = disk
     this.signal = this.#over.signal
     this.#bestRank = bestRank
@@ -56,7 +57,7 @@ export class Session {
       this.signal.throwIfAborted()
       step.state.leader = this.#id
       // This tab's credentials may allow writes that the previous leader's did not.
-      step.retry(['AccessDenied'])
+      return step.retry(['AccessDenied'])
     }
     for (;;) {
       try {
@@ -68,6 +69,7 @@ export class Session {
   }
 
   end() {
+    clearTimeout(this.#lagTimer)
     this.#over.abort()
   }
 
@@ -122,6 +124,35 @@ export class Session {
     await this.until(hasNewChance, Math.random() * boundMs)
   }
 
+  /** Waits after a watch has failed, as `backOff` does, and renews the credentials if needed. */
+  async backOffWatch(error, asked) {
+    // A node ends a watch when its credentials become invalid. That is not an outage: the next
+    // watch renews the credentials, or is denied.
+    const hasOutlivedCredentials = error instanceof Unavailable &&
+      [...ENDED_CREDENTIALS, 'AccessDenied'].includes(error.code)
+    if (hasOutlivedCredentials) return backoff(1, BACKOFF_MS, this.signal)
+
+    this.isFollowing = false
+    if (error instanceof Denied) this.caller.suspectCredentials()
+    await this.backOff(this.receiving, error, asked)
+    if (error instanceof Denied) await this.caller.renewSuspectCredentials(this.signal)
+  }
+
+  /**
+   * Reports the local copy as offline if the endpoint does not respond within
+   * `SILENCE_UNTIL_OFFLINE_MS`, unless `isReady` returns true or `signal` is aborted by then.
+   * Without this, requests on a network that drops packets would take minutes to fail.
+   */
+  reportSilence(signal, isReady) {
+    const began = performance.now()
+    schedule(SILENCE_UNTIL_OFFLINE_MS, signal, () => {
+      const { origin, answeredAt } = this.caller.endpoint
+      if (answeredAt > began || isReady()) return
+      this.receiving.last ??= new Unavailable(`${origin} does not answer`)
+      this.report()
+    })
+  }
+
   #timeLag() {
     if (this.isReceiving || this.turns.lost().length) {
       this.#lagTimer ??= setTimeout(() => {
@@ -149,6 +180,11 @@ export class Session {
  */
 export function summaryOf({ name, code, message }) {
   return { name, code: typeof code === 'string' ? code : '', message }
+}
+
+/** Calls `task` after `ms`, unless `signal` is aborted first. */
+export function schedule(ms, signal, task) {
+  pause(ms, signal).then(task, () => {})
 }
 
 function isLackOfAccess(error) {

@@ -130,7 +130,8 @@ class Group {
     const onBytes = () => (watch.heardAt = performance.now())
     let events = 0
 
-    for await (const change of this.#network.watch([...waits.keys()], cursor, signal, onBytes)) {
+    const scope = { partitions: [...waits.keys()] }
+    for await (const change of this.#network.watch(scope, cursor, signal, onBytes)) {
       if (change.kind === 'ready') {
         if (!watch.hasServed) watch.hasSlot = await this.#network.reserveSlot('shared', signal)
         watch.hasServed = true

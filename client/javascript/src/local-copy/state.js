@@ -1,5 +1,5 @@
-// The metadata that a local copy stores next to its items. Every step reads and writes all of it,
-// so it contains no item values.
+// The metadata that a local copy stores next to its items: a header, and a state for each partition.
+// Every step reads and writes the header and its partition's state, so they contain no item values.
 
 import { randomName } from '../encoding.js'
 import { newPosition } from './position.js'
@@ -7,25 +7,50 @@ import { newReceiptKey } from './receipt.js'
 import { ABSENT } from './record.js'
 
 /**
- * The counters of history.js: how many times a record has got a new base, the version of the newest
- * checkpoint, and the number of writes for which the replaced values were noted.
+ * @typedef {object} Header
+ * @property {number} revision Every commit increments it.
+ * @property {string} identity A random id that distinguishes this local copy from one that is
+ *   created under the same name after `erase`.
+ * @property {boolean} [isErased]
+ * @property {number} unsent The sum over all partitions.
+ * @property {string[]} pending The keys of the partitions for which `isPending` is true.
+ * @property {{ name: string, version: number, scanAfter?: string }[]} indexes While an index is
+ *   rebuilt, the rows after the key `scanAfter` remain to be visited.
+ * @property {number} clockOffsetMs How far the server's clock was ahead of this device's clock when
+ *   a partition last caught up.
+ * @property {{ received: number }} [progress] Is set until a prefix has first caught up.
+ * @property {string} [leader] This and the other fields mean for a prefix what the fields of the
+ *   same names in `newState` mean for a partition.
+ * @property {number} asked
+ * @property {number} answered
+ * @property {number} answeredRank
+ *
+ * @typedef {{ [field: string]: any }} State The state of a partition. See `newState`.
  */
-const NO_HISTORY = { versions: 0, checkpointed: -1, replacements: 0 }
 
-export function newState(revision) {
+/** The fields of a state that JSON stores as arrays. */
+const COLLECTIONS = { contended: Set, instances: Map, refused: Map, blocked: Set }
+
+/** @returns {Header} */
+export function newHeader(revision) {
   return {
-    /** The version of this state, which every committed step increments. */
     revision,
-    /**
-     * A random id that distinguishes this local copy from one that is created under the same name
-     * after `erase`.
-     */
     identity: randomName(),
-    /**
-     * Maps the id of each `Database` object that has committed recently to the last revision that
-     * it committed. `Database.commit` maintains the map.
-     */
-    writers: new Map(),
+    unsent: 0,
+    pending: [],
+    indexes: [],
+    clockOffsetMs: 0,
+    progress: { received: 0 },
+    asked: 0,
+    answered: 0,
+    answeredRank: 0,
+  }
+}
+
+/** @returns {State} */
+export function newState(partitionKey) {
+  return {
+    partitionKey,
     /** The id of the only session that is allowed to sync. */
     leader: undefined,
 
@@ -43,12 +68,22 @@ export function newState(revision) {
     forgettingAfter: undefined,
     /** The `Recovery` of history.js, during the listing after a watch was reset. */
     recovery: undefined,
-    ...NO_HISTORY,
     /**
-     * How far the server's clock was ahead of this device's clock when the local copy last caught
-     * up.
+     * The counters of history.js: how many times a record has got a new base, the version of the
+     * newest checkpoint, and the number of writes for which the replaced values were noted.
      */
-    clockOffsetMs: 0,
+    versions: 0,
+    checkpointed: -1,
+    replacements: 0,
+
+    /** In a copy of a prefix, the number of items that have a value. */
+    size: 0,
+    /**
+     * The server's tag for exactly the items that the partition has here, if it is known. `changes`
+     * counts the steps that have invalidated a tag. See directory.js.
+     */
+    tag: undefined,
+    changes: 0,
 
     receipt: newReceiptKey(),
     receiptEtag: ABSENT,
@@ -102,10 +137,33 @@ export function newState(revision) {
 }
 
 /**
- * Returns a stored state of this or an earlier version in the form of `newState`. The next commit
- * stores the result.
+ * Returns whether a partition has work for the sender, or something to report.
+ *
+ * @param {State} state
  */
-export function upgraded({ overtaken, ...state }) {
-  // The first libraries that wrote version 1 had another name for `contended`.
-  return { ...NO_HISTORY, contended: overtaken, receiptNumber: state.batches, ...state }
+export function isPending({ unsent, batch, doubtful, refused }) {
+  return Boolean(unsent || batch || doubtful.length || refused.size)
+}
+
+/** @param {State} state */
+export function hasSendable({ unsent, blocked }) {
+  return unsent > blocked.size
+}
+
+export function encodeState(state) {
+  const stored = { ...state }
+  for (const name in COLLECTIONS) stored[name] = [...state[name]]
+  return JSON.stringify(stored)
+}
+
+/**
+ * Parses the result of `encodeState`. Returns a new state if `text` is undefined.
+ *
+ * @returns {State}
+ */
+export function decodeState(partitionKey, text) {
+  if (text === undefined) return newState(partitionKey)
+  const state = JSON.parse(text)
+  for (const name in COLLECTIONS) state[name] = new COLLECTIONS[name](state[name])
+  return state
 }

@@ -1,14 +1,22 @@
-// A step is one atomic change of a local copy. It collects its writes in memory until the commit,
-// and keeps the counters in the state consistent with them.
+// A step is one partition's part of a commit (see commit.js). It collects its writes in memory, and
+// keeps the counters in the state consistent with them.
 
+import { derive } from './indexes.js'
 import { RECEIPT_MAX } from './limits.js'
 import { same, sizeOf } from './record.js'
 
 export const HELD_BACK = {
   name: 'Conflict',
   code: 'HeldBack',
-  message: 'this edit waits for an edit of the same `setMany` that was rejected or is held back',
+  message: 'this edit waits for an edit of the same `setMany` or `move` that was rejected or ' +
+    'is held back',
 }
+
+/**
+ * The code of a deletion that waits for the target of its move, which is in the field `to`. The
+ * status shows it as `HELD_BACK`, and only while that target is rejected or held back.
+ */
+export const MOVING = 'Moving'
 
 /** The fields of a record that has nothing to send. */
 const SETTLED = {
@@ -20,6 +28,7 @@ const SETTLED = {
   expectsMerge: false,
   edits: [],
   group: 0,
+  movedFrom: [],
 }
 
 const MAYBE_SENT = {
@@ -37,22 +46,23 @@ const NEEDS_MERGE = {
 export class Step {
   /** The sort keys of the items whose values, expiry or `isUnsent` this step has changed. */
   changed = new Set()
-  /**
-   * The writes to commit: records by sort key, the writes of batches by batch id, and the entries of
-   * history.js. An undefined value deletes the entry.
-   */
-  pending = { items: new Map(), batches: new Map(), history: new Map(), clearsHistory: false }
+  /** The targets of moves that have nothing more to send since this step. See moves.js. */
+  arrived = []
   /** A cache of the records that this step has read or stored, by sort key. */
   #records = new Map()
 
-  constructor(database, state) {
+  constructor(commit, database, state) {
+    /** @type {import('./commit.js').Commit} */
+    this.commit = commit
+    /** @type {string} */
+    this.partitionKey = database.partitionKey
     /**
      * The underlying `Database`. Reading it directly does not show this step's uncommitted changes.
      */
     this.database = database
     this.state = state
-    /** The revision that the state has once this step is committed. */
-    this.revision = state.revision + 1
+    /** The revision that the header has once this step is committed. */
+    this.revision = commit.revision
   }
 
   async records(keys) {
@@ -64,9 +74,16 @@ export class Step {
   /**
    * Replaces the record `old`, and returns `record` with the bookkeeping fields that it gets. It gets
    * the next version if its base differs, or with `isRelisted`. `writtenBy` is the instance whose edit
-   * has replaced all values.
+   * has replaced all values. `move` and `movedFrom` replace these fields of `old`.
+   *
+   * @param {object} [options]
+   * @param {boolean} [options.isRelisted]
+   * @param {string} [options.writtenBy]
+   * @param {import('./moves.js').Move | null} [options.move]
+   * @param {import('./moves.js').Place[]} [options.movedFrom]
    */
-  store(old, record, { isRelisted = false, writtenBy = '' } = {}) {
+  store(old, record, options = {}) {
+    let { isRelisted = false, writtenBy = '', move = old.move, movedFrom = old.movedFrom } = options
     const { key, isUnsent } = record
     const hasNewValues = !same(record.local, old.local)
     const changedAt = hasNewValues ? this.revision : old.changedAt
@@ -74,33 +91,36 @@ export class Step {
     const version = isRelisted || !same(record.base, old.base) ? ++this.state.versions : old.version
     const keepsAValue = record.base.some((value) => old.base.includes(value))
     const firstVersion = keepsAValue ? old.firstVersion : version
-    const group = record.group || old.group
-    record = isUnsent
-      ? record.with({
-        since: old.since || ++this.state.lastEdit,
-        group,
-        changedAt,
-        writtenBy,
-        version,
-        firstVersion,
-      })
-      : record.with({ ...SETTLED, changedAt, writtenBy, version, firstVersion })
+
+    // A move's deletion remains one until it is confirmed, or the application sets the item again.
+    if (!move || record.own.length || !(isUnsent || record.forgotten.length)) move = undefined
+    if (!isUnsent && movedFrom.length) this.arrived.push({ key, movedFrom })
+    const group = move?.isWaiting ? 0 : record.group || old.group
+
+    const sending = isUnsent
+      ? { since: old.since || ++this.state.lastEdit, group, movedFrom }
+      : SETTLED
+    const { indexEntries, queued } = hasNewValues ? this.#derivedFrom(record) : old
+    const bookkeeping = { changedAt, writtenBy, version, firstVersion, move, indexEntries, queued }
+    record = record.with({ ...sending, ...bookkeeping })
     this.state.unsent += isUnsent - old.isUnsent
+    this.commit.state.unsent += isUnsent - old.isUnsent
+    this.state.size += Math.sign(record.local.length) - Math.sign(old.local.length)
 
     const hasNewDetails = record.expires !== old.expires || isUnsent !== old.isUnsent
     if (hasNewValues || hasNewDetails) this.changed.add(key)
     // The rest of a group may have been rejected only because of the item that now leaves the group.
     const code = old.group && !isUnsent && this.state.refused.get(key)?.code
     if (code && code !== HELD_BACK.code) this.retry([code])
-    const wasHeldBack = old.isInDoubt || old.deferred
+    const wasHeldBack = old.isInDoubt || old.deferred || old.isWaiting
     if (hasNewValues || wasHeldBack || !isUnsent) this.forgetRefusal(key)
     if (record.deferred) this.refuse(key, NEEDS_MERGE)
     else if (record.isInDoubt) this.refuse(key, MAYBE_SENT)
+    else if (isUnsent && record.isWaiting) this.refuse(key, { code: MOVING, to: move.to })
     if (sizeOf(record.base) < sizeOf(old.base)) this.retry(['QuotaExceeded'])
     if (old.group && wasHeldBack) this.retry([HELD_BACK.code])
 
-    const isNeeded = isUnsent || record.local.length || record.forgotten.length
-    this.pending.items.set(key, isNeeded ? record : undefined)
+    this.commit.put(this.partitionKey, record)
     this.#records.set(key, record)
     return record
   }
@@ -140,20 +160,36 @@ export class Step {
     if (this.state.refused.delete(key)) this.state.refusalChanges++
   }
 
+  /** Records that the partition has received a change or sends one, which outdates its tag. */
+  forgetTag() {
+    this.state.tag = undefined
+    this.state.changes++
+  }
+
+  /** Stores an entry of history.js. An undefined value deletes the entry. */
   setHistory(key, value) {
-    this.pending.history.set(key, value)
+    this.commit.write('history', this.database.space + key, value)
   }
 
   clearHistory() {
-    this.pending.clearsHistory = true
+    this.commit.clear('history', this.partitionKey)
   }
 
   saveWrites(batch, writes) {
-    this.pending.batches.set(batch.id, writes)
+    this.commit.write('batches', this.database.space + batch.id, writes)
   }
 
   takeWrites(batch) {
-    this.pending.batches.set(batch.id, undefined)
+    this.saveWrites(batch, undefined)
     return this.database.writes(batch.id)
+  }
+
+  /** Returns the fields that follow from the new values of `record`. */
+  #derivedFrom(record) {
+    const { options, state } = this.commit
+    return {
+      indexEntries: derive(options.indexes, state.indexes, this.partitionKey, record),
+      queued: options.isFeed ? this.revision : 0,
+    }
   }
 }

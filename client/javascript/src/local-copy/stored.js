@@ -1,27 +1,21 @@
-// Lists and erases the local copies that a browser stores for one user. Each local copy is an
-// IndexedDB database whose name contains the user.
+// Lists and erases the local copies that a storage has for one user.
 
 import { Conflict } from '../errors.js'
-import { Database } from './database.js'
 import { Disk } from './disk.js'
-
-const NAME_PREFIX = 'troupe-k2v '
-
-export function databaseName(user, bucket, partitionKey) {
-  return NAME_PREFIX + JSON.stringify([user, bucket, partitionKey])
-}
+import { belongsTo, parseName } from './names.js'
 
 /**
- * Returns the bucket, the partition key and the number of unsent items of each of the user's local
- * copies. Writes nothing and takes no lock, so it works on a full device, whatever other tabs are
- * doing.
+ * Returns the bucket, the scope and the number of unsent items of each of the user's local copies.
+ * Writes nothing and takes no lock, so it works on a full device, whatever other tabs are doing.
  */
-export async function listStored(user) {
+export async function listStored(storage, user) {
   const copies = []
-  for (const { name, bucket, partitionKey } of await databasesOf(user)) {
-    const database = await Database.openExisting(name)
-    const state = await database?.state().finally(() => database.close())
-    if (state && !state.isErased) copies.push({ bucket, partitionKey, unsent: state.unsent })
+  for (const name of await namesOf(storage, user)) {
+    const store = await storage.openExisting(name)
+    const header = await store?.header().finally(() => store.close())
+    if (!header || header.isErased) continue
+    const { bucket, key: partitionKey, isPrefix } = parseName(name)
+    copies.push({ bucket, partitionKey, isPrefix, unsent: header.unsent })
   }
   return copies
 }
@@ -30,16 +24,16 @@ export async function listStored(user) {
  * Erases all local copies of `user`, including the empty databases that an interrupted `open` or
  * `erase` has left. Throws if there are unsent edits, unless `discardUnsent` is set.
  */
-export async function eraseStored(user, discardUnsent) {
-  if (!discardUnsent) checkSent(await listStored(user))
+export async function eraseStored(storage, user, discardUnsent) {
+  if (!discardUnsent) checkSent(await listStored(storage, user))
 
   // Continue after a failure, so that one damaged database does not leave the user's other copies
   // on the device.
   const failures = []
-  for (const { name, partitionKey } of await databasesOf(user)) {
-    await Disk.eraseNamed(name, ({ unsent }) => {
+  for (const name of await namesOf(storage, user)) {
+    await Disk.eraseNamed(storage, name, ({ unsent }) => {
       // Another tab may have made an edit since the first check.
-      if (!discardUnsent) checkSent([{ partitionKey, unsent }])
+      if (!discardUnsent) checkSent([{ partitionKey: parseName(name).key, unsent }])
     }).catch((error) => failures.push(error))
   }
   if (failures.length) throw failures[0]
@@ -55,12 +49,6 @@ export function checkSent(copies) {
   throw new Conflict(`${why}: sync, or pass \`discardUnsent\``, { code: 'Unsent' })
 }
 
-async function databasesOf(user) {
-  const start = `${NAME_PREFIX}[${JSON.stringify(user)},`
-  const names = (await indexedDB.databases()).map(({ name }) => name)
-
-  return names.filter((name) => name.startsWith(start)).sort().map((name) => {
-    const [, bucket, partitionKey] = JSON.parse(name.slice(NAME_PREFIX.length))
-    return { name, bucket, partitionKey }
-  })
+async function namesOf(storage, user) {
+  return (await storage.names()).filter((name) => belongsTo(name, user)).sort()
 }

@@ -1,10 +1,10 @@
-// The work of the leader tab: runs a receiver and a sender concurrently, and retries rejected
-// items.
+// The work of the leader tab for one partition: runs a receiver and a sender concurrently, and
+// retries rejected items.
 
 import { Denied } from '../errors.js'
 import { Partition } from '../partition.js'
 import { pause } from '../time.js'
-import { RANK } from './leadership.js'
+import { bestRankOf } from './leadership.js'
 import { BACKOFF_MS, REFUSAL_BACKOFF_MS } from './limits.js'
 import { Receiver } from './receiver.js'
 import { readReceipt } from './remote.js'
@@ -14,21 +14,18 @@ import { Session } from './session.js'
 export class Syncer {
   #partition
   #disk
-  #merge
+  #visit
   #isFirstSession = true
 
-  constructor(partition, disk, merge) {
+  /** `visit` is the partition's `Visit` in a copy of a prefix, and otherwise undefined. */
+  constructor(partition, disk, visit) {
     this.#partition = partition
     this.#disk = disk
-    this.#merge = merge
+    this.#visit = visit
   }
 
-  /**
-   * The rank that this tab has in the leader election while its credentials work. It is higher if
-   * the tab has a `merge` function.
-   */
   get bestRank() {
-    return this.#merge ? RANK.full : RANK.cannotMerge
+    return bestRankOf(this.#disk.options)
   }
 
   get hasBlockedItems() {
@@ -49,19 +46,9 @@ export class Syncer {
    * Syncs until the signal `term` is aborted, and then stops without cleanup, as in a crash.
    * `publish` updates fields of the sync status that the leader broadcasts.
    */
-  async run(term, publish) {
-    while (!term.aborted) {
-      const session = new Session(this.#partition, this.#disk, this.bestRank, term, publish)
-      try {
-        await this.#serve(session)
-      } catch (error) {
-        if (!session.signal.aborted) throw error
-      }
-
-      // Another tab has started a session. Wait, because one of the two tabs is about to learn that
-      // it is no longer the leader.
-      await pause(BACKOFF_MS.base, term).catch(() => {})
-    }
+  run(term, publish) {
+    const begin = () => new Session(this.#partition, this.#disk, this.bestRank, term, publish)
+    return runSessions(term, begin, (session) => this.#serve(session))
   }
 
   async #serve(session) {
@@ -73,13 +60,32 @@ export class Syncer {
     if (hasOldRefusals) await retry(session, [...PASSING_REFUSALS, ...LASTING_REFUSALS])
     this.#isFirstSession = false
 
-    const receiver = new Receiver(session, this.#merge)
+    const receiver = new Receiver(session, this.#visit)
     await Promise.all([
       receiver.run(),
       new Sender(session, receiver).run(),
       retryRefused(session, PASSING_REFUSALS, REFUSAL_BACKOFF_MS.passing),
       retryRefused(session, LASTING_REFUSALS, REFUSAL_BACKOFF_MS.lasting),
     ])
+  }
+}
+
+/**
+ * Calls `serve` with a session from `begin`, and again with a new session whenever another tab has
+ * ended the last one, until the signal `term` is aborted.
+ */
+export async function runSessions(term, begin, serve) {
+  while (!term.aborted) {
+    const session = begin()
+    try {
+      await serve(session)
+    } catch (error) {
+      if (!session.signal.aborted) throw error
+    }
+
+    // Another tab has started a session. Wait, because one of the two tabs is about to learn that
+    // it is no longer the leader.
+    await pause(BACKOFF_MS.base, term).catch(() => {})
   }
 }
 

@@ -2,7 +2,12 @@
 
 import { isMovable, READ } from '../call.js'
 import { utf8 } from '../encoding.js'
+import { InvalidRequest } from '../errors.js'
+import { IS_REACT_NATIVE } from '../runtime.js'
 import { pause } from '../time.js'
+
+/** Whether `fetch` streams its responses. Undefined until a response has shown it. */
+let hasStreams = IS_REACT_NATIVE ? undefined : true
 
 export class FetchTransport {
   /**
@@ -13,8 +18,12 @@ export class FetchTransport {
   #controller = new AbortController()
   #decoder = new TextDecoder()
   #reader
+  /** The response whose body remains to be read, if `fetch` has no streams. */
+  #unread
 
-  async send({ origin }, { method, body, safety }, target, signedHeaders) {
+  async send({ origin }, { method, body, safety, waitMs }, target, signedHeaders) {
+    if (waitMs === Infinity && !hasStreams) await this.#checkStreams(origin)
+
     // A plain write is not retried, so it must not use a connection that was closed while the
     // process was busy. Between two timers, the runtime polls all connections and notices that. A
     // browser needs no delay, because another process manages its connections.
@@ -29,7 +38,8 @@ export class FetchTransport {
       headers,
       // Send bytes, because a string would get the content type `text/plain`.
       body: body && utf8(body),
-      cache: 'no-store',
+      // React Native would add a parameter to the signed URL instead. Nodes forbid caching anyway.
+      cache: IS_REACT_NATIVE ? undefined : 'no-store',
       redirect: 'manual',
       signal: this.#controller.signal,
     }
@@ -38,15 +48,30 @@ export class FetchTransport {
 
     const response = await fetch(origin + target, request)
     this.#reader = response.body?.getReader()
+    if (response.body === undefined) this.#unread = response
     return response
   }
 
   async read() {
+    const whole = this.#unread?.text()
+    this.#unread = undefined
+    if (whole) return whole
+
     const piece = await this.#reader?.read()
     return piece?.value && this.#decoder.decode(piece.value, { stream: true })
   }
 
   abort(reason) {
     this.#controller.abort(reason)
+  }
+
+  /** Throws if `fetch` returns only complete responses, with which a watch would wait forever. */
+  async #checkStreams(origin) {
+    const { signal } = this.#controller
+    hasStreams ??= (await fetch(origin, { method: 'HEAD', signal })).body !== undefined
+    if (hasStreams) return
+    const message = "a watch needs `response.body`, which React Native's `fetch` lacks: " +
+      'use `expo/fetch` as the global `fetch`'
+    throw new InvalidRequest(message, { code: 'NoStreams' })
   }
 }

@@ -14,6 +14,13 @@ const pools = {}
 /** The callbacks that are waiting for each DNS lookup in progress. */
 const lookups = new Map()
 
+/** Closes the pooled connections that no request is using. */
+export function closeIdleConnections() {
+  for (const { agent } of Object.values(pools)) {
+    for (const socket of Object.values(agent.freeSockets).flat()) socket.destroy()
+  }
+}
+
 export class NodeTransport {
   mayBeSent = false
   #request

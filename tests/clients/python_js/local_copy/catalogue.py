@@ -15,7 +15,7 @@ HEADING = "\n## The behaviours of a local copy\n"
 
 LANGUAGES = {"python": "Python", "javascript": "JavaScript"}
 PREFIX_MODULES = ("prefix_scenarios", "listing_scenarios", "index_scenarios", "move_scenarios")
-PREFIX_LANGUAGES: set[str] = set()
+PREFIX_LANGUAGES: set[str] = {"javascript"}
 """The languages that implement what `PREFIX_MODULES` test. The trial `scenarios` skips the others."""
 REAL = "real"
 SIMULATED = "simulated"

@@ -1,13 +1,14 @@
 // A test application that uses JavaScript's `LocalCopy`. device.py is the Python equivalent.
 
 import { backUp, restore } from './backup.js'
-import { LocalCopy } from './local-copy.js'
+import { ChangeFeed, LocalCopy, mergeFields } from './local-copy.js'
 import * as k2v from './troupe-k2v.js'
 
 const { Bucket, DELETE, K2VError } = k2v
 
 const merges = []
 const changed = new Set()
+const changedPlaces = new Set()
 const errors = new Set()
 const announcements = []
 const copies = new Map()
@@ -21,7 +22,57 @@ let bucketName
 let partition
 let lastError
 let asyncCounts
+let isPrefix
+let keyCalls = 0
+let indexErrors = 0
+let lastEntry
+let feed
+let feedChanges
+/** Undefined for IndexedDB. The simulation can supply SQLite instead. */
+let storage
+/** The local copy, and the items of its partition that is in use. */
 export let copy
+let items
+
+export function useStorage(given) {
+  storage = given
+}
+
+export function noteIndexError() {
+  indexErrors++
+}
+
+if (globalThis.window) {
+  const { error } = console
+  console.error = (message, ...rest) =>
+    message.includes('`keys`') ? noteIndexError() : error(message, ...rest)
+}
+
+const textsOf = (item) => item.texts().sort()
+const includeOf = (suffixes) => suffixes && ((key) => suffixes.some((end) => key.endsWith(end)))
+
+function indexOf(name, version) {
+  const keys = (value, { partitionKey, sortKey }) => {
+    keyCalls++
+    if (name === 'words') return value.text().split(' ').map((word) => [word])
+    return name === 'place' ? [[sortKey, partitionKey]] : value.json()[name + version]
+  }
+  return { version, keys }
+}
+
+async function openCopy(source) {
+  const opened = await LocalCopy.open(source, openOptions)
+  opened.addEventListener('change', ({ keys }) => {
+    const places = keys.map((key) => (opened.partition ? key : [source.key, key]))
+    places.forEach((place) => changedPlaces.add(JSON.stringify(place)))
+    note(opened, places.map(([, sortKey]) => sortKey))
+  })
+  return opened
+}
+
+async function entriesOf(items) {
+  return Object.fromEntries((await items.entries()).map(([key, item]) => [key, textsOf(item)]))
+}
 
 const wordsOf = (item) => [...new Set(item.texts().flatMap((text) => text.split(' ')))].sort()
 
@@ -43,7 +94,9 @@ async function merge(base, local, remote) {
 }
 
 export function connect(name, options) {
-  return new Bucket({ ...options, credentials: async () => (await fetch(`/${name}`)).json() })
+  const credentials = async () => (await fetch(`/${name}`)).json()
+  // The simulated server has no pipelines.
+  return new Bucket({ ...options, credentials, pipelining: Boolean(globalThis.window) })
 }
 
 function note({ status }, keys) {
@@ -61,23 +114,88 @@ function progressOf({ progress }) {
 }
 
 const application = {
-  async open(name, options, partitionKey, merging, user) {
+  async open(name, options, partitionKey, merging, user, { prefix, ...more } = {}) {
     bucket = connect(name, options)
     bucketName = options.bucket
-    openOptions = { user, merge: merging && merge }
+    const indexes = Object.entries(more.indexes ?? {}).map((each) => [each[0], indexOf(...each)])
+    openOptions = {
+      ...more,
+      ...(more.include && { include: includeOf(more.include) }),
+      user,
+      storage,
+      merge: merging === 'fields' ? mergeFields : merging && merge,
+      indexes: Object.fromEntries(indexes),
+    }
     copies.delete(partitionKey)
+    isPrefix = prefix !== undefined
+    if (isPrefix) copy = await openCopy(bucket.prefix(prefix))
     await application.use(partitionKey)
   },
 
   async use(partitionKey) {
     partition = bucket.partition(partitionKey)
-    if (!copies.has(partitionKey)) {
-      const opened = await LocalCopy.open(partition, openOptions)
-      opened.addEventListener('change', ({ keys }) => note(opened, keys))
-      copies.set(partitionKey, opened)
-    }
-    copy = copies.get(partitionKey)
+    if (isPrefix) return void (items = copy.partition(partitionKey))
+    if (!copies.has(partitionKey)) copies.set(partitionKey, await openCopy(partition))
+    items = copy = copies.get(partitionKey)
   },
+
+  partitions: () => copy.partitions(),
+
+  async everything() {
+    const pairOf = async (key) => [key, await entriesOf(copy.partition(key))]
+    const pairs = await Promise.all((await copy.partitions()).map(pairOf))
+    return Object.fromEntries(pairs.filter(([, entries]) => Object.keys(entries).length))
+  },
+
+  setInclude: (suffixes) => copy.setInclude(includeOf(suffixes)),
+
+  move: (from, to) => copy.move(from, to),
+
+  async query(index, bounds) {
+    const entries = await copy.index(index).entries(bounds)
+    lastEntry = entries.at(-1) ?? lastEntry
+    return entries.map(({ key, partitionKey, sortKey, item }) => {
+      return [key, partitionKey, sortKey, textsOf(item), item.isUnsent]
+    })
+  },
+
+  queryNext: (index, bounds) => application.query(index, { ...bounds, after: lastEntry }),
+
+  countIndex: (index, bounds) => copy.index(index).count(bounds),
+
+  keyCalls: () => keyCalls,
+
+  indexErrors: () => indexErrors,
+
+  refused: () =>
+    copy.status.refused.map((each) => [each.partitionKey, each.sortKey, each.error.code]).sort(),
+
+  takeChanged() {
+    const places = [...changedPlaces].sort().map((place) => JSON.parse(place))
+    changedPlaces.clear()
+    return places
+  },
+
+  async openFeed(name, options, prefix, suffixes) {
+    const settings = { name: 'search', storage, include: includeOf(suffixes) }
+    feed = await ChangeFeed.open(connect(name, options).prefix(prefix), settings)
+  },
+
+  async feedRead(limit) {
+    await feed.sync()
+    const signal = AbortSignal.timeout(1000)
+    feedChanges = await feed.next({ limit, signal })
+      .catch((error) => (error === signal.reason ? [] : Promise.reject(error)))
+    return feedChanges.map((change) => [change.partitionKey, change.sortKey, textsOf(change)])
+  },
+
+  feedAck: () => feed.acknowledge(feedChanges),
+
+  suspend: () => copy.suspend(),
+
+  resume: () => copy.resume(),
+
+  networkChanged: () => copy.networkChanged(),
 
   holdMerges() {
     mergeGate = new Promise((open) => (openMergeGate = open))
@@ -95,7 +213,7 @@ const application = {
 
   async edit(key, added, share) {
     let removed
-    await copy.update(key, (item) => {
+    await items.update(key, (item) => {
       const words = wordsOf(item)
       removed = words.splice(0, Math.round(words.length * share))
       return [...words, ...added].sort().join(' ') || DELETE
@@ -105,14 +223,14 @@ const application = {
 
   async replace(key, value) {
     let seen
-    await copy.update(key, (item) => {
+    await items.update(key, (item) => {
       seen = item.texts().sort()
       return value ?? DELETE
     })
     return seen
   },
 
-  count: (by = 1) => copy.update('count', (item) => item.json(0) + by),
+  count: (by = 1) => items.update('count', (item) => item.json(0) + by),
 
   /** Returns the name of the error, also of one that comes from the browser. */
   countOrFail: () => application.count().catch((error) => error.name),
@@ -124,29 +242,29 @@ const application = {
 
   setMany(values, names = []) {
     const entries = Object.entries(values).map(([key, value]) => [key, value ?? DELETE])
-    return copy.setMany(entries, { basedOn: names.map((name) => forms.get(name)) })
+    return items.setMany(entries, { basedOn: names.map((name) => forms.get(name)) })
   },
 
   async read(key, form) {
-    forms.set(form, await copy.get(key))
+    forms.set(form, await items.get(key))
     return forms.get(form).texts().sort()
   },
 
   async readMany(prefix, length) {
-    await copy.getMany(Array.from({ length }, (_, number) => `${prefix}${number}`))
+    await items.getMany(Array.from({ length }, (_, number) => `${prefix}${number}`))
   },
 
   save(key, value, form) {
     const options = form ? { basedOn: forms.get(form) } : {}
-    return value === null ? copy.delete(key, options) : copy.set(key, value, options)
+    return value === null ? items.delete(key, options) : items.set(key, value, options)
   },
 
   setWithExpiry(method) {
     const parameters = { set: ['key', 'x'], setMany: [{ key: 'x' }], update: ['key', () => 'x'] }
-    return copy[method](...parameters[method], { expiresIn: 60 })
+    return items[method](...parameters[method], { expiresIn: 60 })
   },
 
-  delete: (key) => copy.delete(key),
+  delete: (key) => items.delete(key),
 
   acceptStore: () => copy.acceptStore(),
 
@@ -155,17 +273,17 @@ const application = {
   /** Adds 1 when merges are released, fails, and then doubles, in three calls that overlap. */
   startAsyncCounts() {
     const add = async (item) => {
-      await Promise.all([mergeGate, copy.get('count')])
+      await Promise.all([mergeGate, items.get('count')])
       return item.json() + 1
     }
     const changes = [add, () => Promise.reject(new Error('fails')), (item) => item.json() * 2]
-    asyncCounts = Promise.allSettled(changes.map((change) => copy.update('count', change)))
+    asyncCounts = Promise.allSettled(changes.map((change) => items.update('count', change)))
   },
 
   /** Adds 1 with `get` and `set`, and leaves the edit to `awaitAsyncCounts`. */
   async startSave(isRead) {
-    if (isRead) forms.set('count', await copy.get('count'))
-    const saving = copy.set('count', forms.get('count').json() + 1)
+    if (isRead) forms.set('count', await items.get('count'))
+    const saving = items.set('count', forms.get('count').json() + 1)
     asyncCounts = Promise.allSettled([asyncCounts, saving])
   },
 
@@ -176,30 +294,30 @@ const application = {
     const calls = []
     for (let length = 1; length <= text.length; length++) {
       const others = Array.from({ length: length % 4 * 150 }, (_, number) => `other${number}`)
-      calls.push(copy.getMany([key, ...others]), copy.entries())
+      calls.push(items.getMany([key, ...others]), items.entries())
       await calls.at(length % 2 ? -2 : 0)
-      calls.push(copy.set(key, text.slice(0, length)))
+      calls.push(items.set(key, text.slice(0, length)))
     }
     await Promise.all(calls)
   },
 
   /** What reads show of an edit that nobody has awaited. */
   async setAndRead(key, value) {
-    copy.set(key, value)
-    const [item, [[, listed]]] = await Promise.all([copy.get(key), copy.entries({ prefix: key })])
+    items.set(key, value)
+    const [item, [[, listed]]] = await Promise.all([items.get(key), items.entries({ prefix: key })])
     return [item.text(), listed.text()]
   },
 
   setAndClose(key, value) {
-    const editing = copy.set(key, value)
+    const editing = items.set(key, value)
     copy.close()
     return editing
   },
 
   /** What long reads show of their first item, if that is edited while they go on. */
   async readBesideEdit(keys, value) {
-    const reads = Promise.all([copy.getMany(keys), copy.entries()])
-    await copy.get(keys[0])
+    const reads = Promise.all([items.getMany(keys), items.entries()])
+    await items.get(keys[0])
     await application.set({ [keys[0]]: value })
     const [[item], [[firstKey, listed]]] = await reads
     return [item.text() ?? null, firstKey === keys[0] ? listed.text() : null]
@@ -207,12 +325,12 @@ const application = {
 
   lastError: () => lastError,
 
-  keys: async (range) => (await copy.entries(range)).map(([key]) => key),
+  keys: async (range) => (await items.entries(range)).map(([key]) => key),
 
   async details(keys) {
     const pairsOf = (item) => item.texts().map((text, at) => [text, item.expires[at]])
     const byText = ([one], [other]) => (one < other ? -1 : 1)
-    return (await copy.getMany(keys)).map((item) => [item.isUnsent, pairsOf(item).sort(byText)])
+    return (await items.getMany(keys)).map((item) => [item.isUnsent, pairsOf(item).sort(byText)])
   },
 
   lists() {
@@ -223,7 +341,7 @@ const application = {
     return Object.fromEntries(Array.from(copies, ([key, { status }]) => [key, stateOf(status)]))
   },
 
-  expires: async (key) => (await copy.get(key)).expires,
+  expires: async (key) => (await items.get(key)).expires,
 
   removeReceipts: (unusedFor) => LocalCopy.removeReceipts(partition, { unusedFor }),
 
@@ -233,10 +351,9 @@ const application = {
 
   close: () => copy.close(),
 
-  revert: (key) => copy.revert(key),
+  revert: (key) => items.revert(key),
 
-  entries: async () =>
-    Object.fromEntries((await copy.entries()).map(([key, item]) => [key, item.texts().sort()])),
+  entries: () => entriesOf(items),
 
   status() {
     const refused = Object.fromEntries(
@@ -264,14 +381,14 @@ const application = {
   erase: (discardUnsent) => copy.erase({ discardUnsent }),
 
   async listAll(user) {
-    const stored = await LocalCopy.listAll({ user })
+    const stored = await LocalCopy.listAll({ user, storage })
     if (stored.some((each) => each.bucket !== (bucketName ?? each.bucket))) {
       throw new Error('bucket')
     }
     return Object.fromEntries(stored.map(({ partitionKey, unsent }) => [partitionKey, unsent]))
   },
 
-  eraseAll: (user, discardUnsent) => LocalCopy.eraseAll({ user, discardUnsent }),
+  eraseAll: (user, discardUnsent) => LocalCopy.eraseAll({ user, discardUnsent, storage }),
 
   /** The first database cannot be opened. Returns the name of the error. */
   eraseAllBesideDamage(user) {
@@ -283,7 +400,7 @@ const application = {
     return LocalCopy.eraseAll({ user, discardUnsent: true }).catch((error) => error.name)
   },
 
-  stored: async () => (await indexedDB.databases()).length > 0,
+  stored: async () => (await (storage?.names() ?? indexedDB.databases())).length > 0,
 }
 
 export async function run(name, parameters) {

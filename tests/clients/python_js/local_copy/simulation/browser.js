@@ -9,6 +9,9 @@ import { createInterface } from 'node:readline'
 import { dropConnections, IDBKeyRange, indexedDB, newDatabase } from './indexed-db.js'
 import { cancel, loop, runDueTasks, schedule } from './tasks.js'
 
+/** Whether the local copies are stored in SQLite instead of IndexedDB. */
+const HAS_SQLITE = process.argv.includes('sqlite')
+
 const profiles = new Map()
 const tabs = new Map()
 const fetches = new Map()
@@ -37,6 +40,7 @@ const commands = {
       onKill: [],
       openFaults: [],
     })
+    tabs.get(id).application.useStorage(profileOf(profile).sqlite?.newStorage())
     return id
   },
 
@@ -75,6 +79,7 @@ const commands = {
   },
 
   backUp({ profile, isDurableOnly }) {
+    if (HAS_SQLITE) return backups.push(profileOf(profile).sqlite.backUp(isDurableOnly)) - 1
     const saved = (
       [name, { stores, durable, version }],
     ) => [name, isDurableOnly ? durable : stores, version]
@@ -82,6 +87,7 @@ const commands = {
   },
 
   restore({ profile, backup }) {
+    if (HAS_SQLITE) return profileOf(profile).sqlite.restore(backups[backup])
     const databases = backups[backup].map(([name, ...saved]) => [name, newDatabase(...saved)])
     profileOf(profile).databases = new Map(databases)
   },
@@ -114,7 +120,14 @@ const deliveries = {
 function profileOf(name) {
   if (!profiles.has(name)) {
     const settings = { isFull: false, diskMs: 0, protocol: 'http/1.1' }
-    profiles.set(name, { settings, databases: new Map(), locks: new Map(), channels: new Set() })
+    const sqlite = HAS_SQLITE ? new SqliteDisk(settings) : undefined
+    profiles.set(name, {
+      settings,
+      sqlite,
+      databases: new Map(),
+      locks: new Map(),
+      channels: new Set(),
+    })
   }
   return profiles.get(name)
 }
@@ -289,9 +302,15 @@ for (const [name, value] of Object.entries(globals)) {
 }
 Object.defineProperty(globalThis, 'document', { get: () => loop.tab.document })
 
+// The client must be loaded only now, because it chooses its transport by the globals.
+const { SqliteDisk } = await import('./sqlite-disk.js')
+
 const report = (error) => outputs.push({ kind: 'error', value: error?.stack ?? `${error}` })
 process.on('uncaughtException', report).on('unhandledRejection', report)
-console.error = (message, error) => message.includes('`merge`') || report(error ?? message)
+console.error = (message, error) => {
+  if (message.includes('`keys`')) loop.tab.application.noteIndexError()
+  else if (!message.includes('`merge`')) report(error ?? message)
+}
 process.getBuiltinModule('events').setMaxListeners(0)
 
 for await (const line of createInterface({ input: process.stdin })) {

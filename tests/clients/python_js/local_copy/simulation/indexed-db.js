@@ -1,4 +1,4 @@
-// Emulates the part of IndexedDB that database.js uses. A transaction takes effect in one task of
+// Emulates the part of IndexedDB that the local copy uses. A transaction takes effect in one task of
 // its tab.
 //
 // A profile's `databases` maps each database name to its `stores` and `connections`. A committed
@@ -19,8 +19,6 @@ export const IDBKeyRange = {
 }
 
 export const indexedDB = {
-  cmp: (one, other) => compare(comparable(one), comparable(other)),
-
   databases() {
     const { tab } = loop
     const list = () => Array.from(tab.profile.databases.keys(), (name) => ({ name })).reverse()
@@ -209,25 +207,29 @@ class Transaction {
       const copy = structuredClone(value)
       return request((store) => put(store, copy, key ?? copy[store.keyPath], mayReplace))
     }
-    const listKeys = (store, field, only) =>
-      sorted(store).filter(({ value }) => value[field] !== undefined)
-        .filter(({ value }) => only === null || value[field] === only)
-        .sort((one, other) => compare(one.value[field], other.value[field]))
-        .map(({ key }) => key)
+    const sourceOf = (rowsIn) => ({
+      getAll: (range, limit) =>
+        request((store) => rowsIn(store, range).slice(0, limit).map(valueOf)),
+      getAllKeys: (range, limit) =>
+        request((store) =>
+          rowsIn(store, range).slice(0, limit).map(({ key }) => key.slice().buffer)
+        ),
+      count: (range) => request((store) => rowsIn(store, range).length),
+      openCursor: (range) =>
+        request((store, pending) => this.#cursor(pending, rowsIn(store, range))),
+    })
+    const remove = ({ rows }, key) => {
+      const keys = typeof key === 'function' ? [...rows.keys()].filter(key) : [comparable(key)]
+      for (const each of keys) rows.delete(each)
+    }
 
     return {
+      ...sourceOf(sorted),
       get: (key) => request(({ rows }) => structuredClone(rows.get(comparable(key))?.value)),
-      getAll: (range, limit) =>
-        request((store) => sorted(store, range).slice(0, limit || undefined).map(valueOf)),
-      openCursor: (range) =>
-        request((store, pending) => this.#cursor(pending, sorted(store, range))),
-      index: (field) => ({
-        getAllKeys: (only = null, limit) =>
-          request((store) => listKeys(store, field, only).slice(0, limit || undefined)),
-      }),
+      index: (field) => sourceOf((store, range) => indexed(store, field, range)),
       add: (value) => write(value, undefined, false),
       put: (value, key) => write(value, key, true),
-      delete: (key) => request(({ rows }) => rows.delete(comparable(key))),
+      delete: (key) => request((store) => remove(store, key)),
       clear: () => request(({ rows }) => rows.clear()),
     }
   }
@@ -285,6 +287,16 @@ function put({ rows, unique }, value, key, mayReplace) {
 
 function sorted({ rows }, range) {
   return [...rows.keys()].filter(range ?? (() => true)).sort(compare).map((key) => rows.get(key))
+}
+
+/** Returns the rows that an index with `multiEntry` has in a range. */
+function indexed({ rows }, field, range) {
+  const entries = []
+  for (const [key, row] of rows) {
+    for (const entry of new Set(row.value[field])) if (range(entry)) entries.push([entry, key, row])
+  }
+  return entries.sort((one, other) => compare(one[0], other[0]) || compare(one[1], other[1]))
+    .map(([, , row]) => row)
 }
 
 function valueOf(row) {

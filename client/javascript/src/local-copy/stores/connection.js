@@ -5,26 +5,32 @@
 // transaction that was in progress may never end. A browser also drops connections when it clears
 // a site's storage, so reconnecting never creates a database, and checks the one that it finds.
 
-import { InvalidRequest, K2VError } from '../errors.js'
-import { pause, within } from '../time.js'
-import { BACKOFF_MS, RECONNECTION, TRANSACTION_ATTEMPTS_MAX } from './limits.js'
+import { K2VError } from '../../errors.js'
+import { pause, within } from '../../time.js'
+import { BACKOFF_MS, RECONNECTION, TRANSACTION_ATTEMPTS_MAX } from '../limits.js'
+import { closedError } from './store.js'
 
 export class Connection {
   /**
    * The open `IDBDatabase`. Undefined after the browser has dropped the connection, and after
    * `close`.
+   *
+   * @type {IDBDatabase | undefined}
    */
   #handle
-  /** The promise of the reconnection that is in progress. */
+  /** @type {Promise<void> | undefined} The reconnection that is in progress. */
   #reconnection
   /** The functions that reject the calls of `use` that are running on `#handle`. */
   #interrupts = new Set()
-  /** The error that `use` throws once the connection has ended permanently. */
+  /** @type {Error | undefined} The error that `use` throws once the connection has ended permanently. */
   #endReason
+  /** @type {((handle: IDBDatabase) => Promise<boolean>) | undefined} */
   #isExpected
+  /** @type {((reason: Error) => void) | undefined} */
   #onEnd
   #version
 
+  /** @param {IDBDatabase} handle */
   constructor(handle) {
     this.name = handle.name
     this.#version = handle.version
@@ -35,6 +41,9 @@ export class Connection {
    * Enables automatic reconnection. `isExpected` receives each newly opened `IDBDatabase`, and
    * resolves to whether that database may be used. `onEnd` receives an error if the database is
    * being deleted or upgraded, has been replaced, or cannot be opened again.
+   *
+   * @param {(handle: IDBDatabase) => Promise<boolean>} isExpected
+   * @param {(reason: Error) => void} onEnd
    */
   keepOpen(isExpected, onEnd) {
     this.#isExpected = isExpected
@@ -44,6 +53,10 @@ export class Connection {
   /**
    * Calls `work` with the `IDBDatabase`, and returns its result. If the connection fails, `work` is
    * called again with a new one, so `work` must be idempotent.
+   *
+   * @template T
+   * @param {(handle: IDBDatabase) => Promise<T>} work
+   * @returns {Promise<T>}
    */
   async use(work) {
     for (let attempt = 1;; attempt++) {
@@ -62,6 +75,8 @@ export class Connection {
   /**
    * Closes the connection permanently because the browser's storage keeps failing. Returns the
    * `StorageUnavailable` error for the caller to throw.
+   *
+   * @param {unknown} cause
    */
   giveUp(cause) {
     const message = "the browser's storage has failed: reload the page. " +
@@ -69,13 +84,18 @@ export class Connection {
     return this.#end(new K2VError(message, { code: 'StorageUnavailable', cause }))
   }
 
-  /** Closes the connection permanently. Transactions that have begun still complete. */
+  /**
+   * Closes the connection permanently. Transactions that have begun still complete.
+   *
+   * @param {Error} reason
+   */
   close(reason = closedError()) {
     this.#endReason ??= reason
     this.#handle?.close()
     this.#handle = undefined
   }
 
+  /** @param {IDBDatabase} handle */
   #adopt(handle) {
     this.#handle = handle
     handle.onversionchange = () => (this.#onEnd ? this.#onEnd(closedError()) : this.close())
@@ -86,6 +106,7 @@ export class Connection {
     }
   }
 
+  /** @param {IDBDatabase} handle */
   #drop(handle) {
     if (handle !== this.#handle) return
     this.#handle = undefined
@@ -93,7 +114,13 @@ export class Connection {
     for (const interrupt of this.#interrupts) interrupt(droppedError())
   }
 
+  /**
+   * @template T
+   * @param {Promise<T>} promise
+   * @returns {Promise<T>}
+   */
   #interruptibly(promise) {
+    /** @type {(reason: Error) => void} */
     let interrupt
     return new Promise((resolve, reject) => {
       this.#interrupts.add(interrupt = reject)
@@ -101,6 +128,7 @@ export class Connection {
     }).finally(() => this.#interrupts.delete(interrupt))
   }
 
+  /** @param {Error} reason */
   #end(reason) {
     this.close(reason)
     this.#onEnd?.(reason)
@@ -117,7 +145,7 @@ export class Connection {
     let failures = 0
     while (!this.#endReason) {
       try {
-        const open = (timeout) => this.#openChecked(timeout)
+        const open = (/** @type {AbortSignal} */ timeout) => this.#openChecked(timeout)
         const handle = await within(RECONNECTION.timeoutMs, undefined, open)
         if (handle && !this.#endReason) return this.#adopt(handle)
         handle?.close()
@@ -135,6 +163,8 @@ export class Connection {
   /**
    * Opens the database again, and returns the new handle. Returns undefined if the expected
    * database no longer exists.
+   *
+   * @param {AbortSignal} timeout
    */
   async #openChecked(timeout) {
     const handle = await openExisting(this.name)
@@ -147,7 +177,7 @@ export class Connection {
     timeout.addEventListener('abort', () => handle.close())
     try {
       const mayBeExpected = !timeout.aborted && handle.version === this.#version
-      isUsable = mayBeExpected && (await this.#isExpected(handle)) && !isBeingDeleted
+      isUsable = mayBeExpected && Boolean(await this.#isExpected?.(handle)) && !isBeingDeleted
       return isUsable ? handle : undefined
     } finally {
       if (!isUsable) handle.close()
@@ -158,6 +188,9 @@ export class Connection {
 /**
  * Opens a database of any version, without creating or upgrading it. Returns undefined if it does
  * not exist.
+ *
+ * @param {string} name
+ * @returns {Promise<IDBDatabase | undefined>}
  */
 export function openExisting(name) {
   return new Promise((resolve, reject) => {
@@ -165,21 +198,20 @@ export function openExisting(name) {
     let isMissing = false
     request.onupgradeneeded = () => {
       isMissing = true
-      request.transaction.abort()
+      request.transaction?.abort()
     }
     request.onsuccess = () => resolve(request.result)
     request.onerror = () => (isMissing ? resolve(undefined) : reject(request.error))
   })
 }
 
-/** Returns whether `error` is one that browsers report for a dropped connection. */
+/**
+ * Returns whether `error` is one that browsers report for a dropped connection.
+ *
+ * @param {any} error
+ */
 export function isConnectionFailure(error) {
   return ['AbortError', 'InvalidStateError', 'UnknownError'].includes(error?.name)
-}
-
-export function closedError() {
-  const message = 'the local copy was closed or erased: open it again'
-  return new InvalidRequest(message, { code: 'Closed' })
 }
 
 function droppedError() {

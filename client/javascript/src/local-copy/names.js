@@ -1,0 +1,47 @@
+// The name under which a storage keeps a local copy. It contains the user, so that all copies of a
+// user can be listed and erased. Earlier libraries read the first three elements of any name.
+
+const NAME_PREFIX = 'troupe-k2v '
+
+/**
+ * @typedef {object} Scope The partitions that a local copy covers.
+ * @property {string} key A partition key, or a prefix of partition keys.
+ * @property {boolean} isPrefix
+ */
+
+/**
+ * @param {string} user
+ * @param {string} bucket
+ * @param {Scope} scope
+ */
+export function nameOf(user, bucket, { key, isPrefix }) {
+  return NAME_PREFIX + JSON.stringify([user, bucket, key, ...(isPrefix ? ['prefix'] : [])])
+}
+
+/**
+ * Returns the name of a change feed, which belongs to no user.
+ *
+ * @param {string} feed
+ * @param {string} bucket
+ * @param {string} prefix
+ */
+export function feedNameOf(feed, bucket, prefix) {
+  return `troupe-k2v-feed ${JSON.stringify([feed, bucket, prefix])}`
+}
+
+/**
+ * @param {string} name
+ * @param {string} user
+ */
+export function belongsTo(name, user) {
+  return name.startsWith(`${NAME_PREFIX}[${JSON.stringify(user)},`)
+}
+
+/**
+ * @param {string} name A result of `nameOf`.
+ * @returns {Scope & { bucket: string }}
+ */
+export function parseName(name) {
+  const [, bucket, key, kind] = JSON.parse(name.slice(NAME_PREFIX.length))
+  return { bucket, key, isPrefix: kind === 'prefix' }
+}
