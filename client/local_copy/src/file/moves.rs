@@ -1,0 +1,141 @@
+//! Moves an item so that the server always has it in at least one place.
+//!
+//! A move writes its *target* and deletes its *source*. Within a partition, both edits form a group, which is sent
+//! atomically. Otherwise the deletion waits until the target has nothing more to send. If an unsent target is moved on,
+//! its sources wait for the new target, because the server may never get the item in the place between.
+
+use rusqlite::params;
+
+use super::groups;
+use super::rows::{Rows, item_key_in};
+use super::step::{Cause, PartitionStep, Step};
+use crate::rules::record::{Departure, Editing, Record};
+use crate::rules::value::latest;
+use crate::{Error, ItemKey, Result, code};
+
+/// Moves the visible values of the item `from` to `to`, whose values they replace. Returns the two new records.
+pub(crate) fn move_item(
+    step: &mut Step<'_>,
+    from: &ItemKey,
+    to: &ItemKey,
+    instance: &str,
+    editing: Editing,
+) -> Result<[Record; 2]> {
+    let source = step
+        .snapshot()
+        .rows(&from.partition_key)?
+        .record(&from.sort_key)?;
+    let values = source.shown(editing.now);
+    if values.is_empty() {
+        let message = format!(
+            "{:?} cannot be moved, because it does not exist",
+            from.sort_key
+        );
+        return Err(Error::conflict(code::NO_SUCH_KEY, message));
+    }
+    if from == to {
+        return Ok([source.clone(), source]);
+    }
+    let expires = latest(source.expiries_of(&values));
+
+    // Siblings need several batches, so their deletion cannot be in the same batch.
+    let is_atomic = from.partition_key == to.partition_key && values.len() == 1;
+    let target = step.partition(&to.partition_key, |step| {
+        let group = if is_atomic {
+            groups::join(step, &[&from.sort_key, &to.sort_key])?
+        } else {
+            0
+        };
+        let old = step.record(&to.sort_key)?;
+        let mut new = old.edited(&values, expires, &step.next_edit(instance), editing);
+        new.group = new.group.max(group);
+        step.store(&old, new, Cause::Written(instance))
+    })?;
+    let departure = if target.is_unsent() && !is_atomic {
+        Departure::Waiting
+    } else {
+        Departure::Ready
+    };
+
+    if target.is_unsent() {
+        let earlier = step
+            .snapshot()
+            .rows(&from.partition_key)?
+            .sources_of(&from.sort_key)?;
+        for origin in earlier.iter().filter(|_| !is_atomic) {
+            let wait = |record: &mut Record| record.departure = Some(Departure::Waiting);
+            step.partition(&origin.partition_key, |step| {
+                step.modify(&origin.sort_key, wait)
+            })?;
+        }
+        for origin in &earlier {
+            link(step, origin, to)?;
+        }
+    }
+
+    let source = step.partition(&from.partition_key, |step| {
+        let old = step.record(&from.sort_key)?;
+        let mut new = old.edited(&[], None, &step.next_edit(instance), editing);
+        new.departure = Some(departure);
+        if is_atomic {
+            new.group = target.group;
+        }
+        step.store(&old, new, Cause::Written(instance))
+    })?;
+    if source.departure.is_some() && target.is_unsent() {
+        link(step, from, to)?;
+    }
+    Ok([source, target])
+}
+
+fn link(step: &mut Step<'_>, source: &ItemKey, target: &ItemKey) -> Result<()> {
+    let row = params![
+        source.partition_key,
+        source.sort_key,
+        target.partition_key,
+        target.sort_key
+    ];
+    step.header.refusal_changes += 1;
+    step.database
+        .execute("REPLACE INTO troupe_k2v_moves VALUES (?, ?, ?, ?)", row)
+        .map(drop)
+}
+
+impl Rows<'_> {
+    /// Returns the deleted items whose values have been moved to the unsent item `key`.
+    pub(crate) fn sources_of(&self, key: &str) -> Result<Vec<ItemKey>> {
+        let query = "SELECT source_partition, source_key FROM troupe_k2v_moves
+                     WHERE target_partition = ? AND target_key = ?";
+        self.database
+            .all(query, [&*self.partition_key, key], item_key_in)
+    }
+}
+
+impl PartitionStep<'_, '_> {
+    /// Ends the moves that the change of a record from `old` to `new` has completed or made pointless.
+    pub(super) fn review_moves(&mut self, old: &Record, new: &Record) -> Result<()> {
+        let key = [&*self.partition_key, new.key.as_str()];
+        if old.departure.is_some() && new.departure.is_none() {
+            self.database.execute(
+                "DELETE FROM troupe_k2v_moves WHERE source_partition = ? AND source_key = ?",
+                key,
+            )?;
+        }
+        if !new.is_unsent() {
+            let deletion =
+                "DELETE FROM troupe_k2v_moves WHERE target_partition = ? AND target_key = ?
+                            RETURNING source_partition, source_key";
+            let sources = self.database.all(deletion, key, item_key_in)?;
+            self.file.released.extend(sources);
+        }
+        Ok(())
+    }
+
+    /// Lets the deletion of the moved item `key` be sent.
+    pub(super) fn release(&mut self, key: &str) -> Result<()> {
+        self.modify(key, |record| {
+            record.departure = record.departure.and(Some(Departure::Ready))
+        })
+        .map(drop)
+    }
+}

@@ -1,0 +1,85 @@
+//! The stock merge function for JSON objects.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use serde_json::{Map, Value};
+
+use crate::{Base, CallbackError, Conflict};
+
+/// From this magnitude on, JavaScript would round an integer.
+const INEXACT: f64 = (1_u64 << 53) as f64;
+
+type Object = Map<String, Value>;
+
+/// The error with which a merge function keeps both values as siblings on purpose. It is not reported as a failure.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("both versions stay")]
+pub struct KeepBoth;
+
+/// Merges two JSON objects field by field, including nested objects. Arrays count as whole values.
+///
+/// Both versions stay as siblings if both sides have changed a field differently, if one side has deleted the item, if
+/// the base is unknown, or if a version is not an object or has a number of magnitude 2<sup>53</sup> or more.
+pub fn merge_fields(conflict: &Conflict<'_>) -> Result<Option<Bytes>, CallbackError> {
+    let base = match conflict.base {
+        Base::Value(value) => parse(value),
+        Base::Absent => Some(Object::new()),
+        Base::Unknown => None,
+    };
+    let merged =
+        base.and_then(|base| merge(&base, &parse(conflict.local?)?, &parse(conflict.remote?)?));
+    Ok(Some(serde_json::to_vec(&merged.ok_or(KeepBoth)?)?.into()))
+}
+
+fn merge(base: &Object, local: &Object, remote: &Object) -> Option<Object> {
+    let mut merged = Object::new();
+    for name in local.keys().chain(remote.keys()).collect::<BTreeSet<_>>() {
+        let field = match (base.get(name), local.get(name), remote.get(name)) {
+            (old, ours, others) if ours == old => others.cloned(),
+            (old, ours, others) if others == old || others == ours => ours.cloned(),
+            (old, Some(Value::Object(ours)), Some(Value::Object(others))) => {
+                let none = Object::new();
+                Some(
+                    merge(
+                        old.and_then(Value::as_object).unwrap_or(&none),
+                        ours,
+                        others,
+                    )?
+                    .into(),
+                )
+            }
+            _ => return None,
+        };
+        merged.extend(field.map(|field| (name.clone(), field)));
+    }
+    Some(merged)
+}
+
+fn parse(bytes: &Bytes) -> Option<Object> {
+    let mut document: Value = serde_json::from_slice(bytes).ok()?;
+    normalize(&mut document)?;
+    document.sort_all_objects();
+    match document {
+        Value::Object(object) => Some(object),
+        _ => None,
+    }
+}
+
+/// Gives equal numbers one form, such as 1 for 1.0. Returns `None` if a number may have been rounded.
+fn normalize(value: &mut Value) -> Option<()> {
+    match value {
+        Value::Array(values) => values.iter_mut().try_for_each(normalize),
+        Value::Object(fields) => fields.values_mut().try_for_each(normalize),
+        Value::Number(number) => {
+            let number = number.as_f64().filter(|number| number.abs() < INEXACT)?;
+            *value = if number.fract() == 0.0 {
+                (number as i64).into()
+            } else {
+                number.into()
+            };
+            Some(())
+        }
+        Value::Null | Value::Bool(_) | Value::String(_) => Some(()),
+    }
+}

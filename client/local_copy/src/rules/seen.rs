@@ -1,0 +1,185 @@
+//! What the application has read from a local copy or written to it, so that its edits replace nothing else.
+//!
+//! The memory is bounded. The values of recent reads are kept, and of older reads only the revision at which a range of
+//! keys was read. Forgetting errs on the safe side: it can make an edit keep a value that the application has seen, but
+//! never replace a value that the application has not seen.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use hashlink::LinkedHashMap;
+
+use super::key_range::KeyRange;
+use super::record::{Read, Revision};
+use super::value::size_of;
+use crate::limits;
+
+/// The revision of keys that were never read. No change is newer, so an edit replaces all values.
+const UNREAD: Revision = Revision(u64::MAX);
+
+/// The application's last read of each item. Writing a value counts as reading it.
+#[derive(Default)]
+pub(crate) struct Seen {
+    recent: LinkedHashMap<Place, Read>,
+    recent_bytes: usize,
+    spans: Spans,
+    /// The highest revision of a read whose values were dropped, or whose span was joined with another.
+    forgotten_upto: Option<Revision>,
+}
+
+/// A partition key and a sort key in one string of bytes. The places of one partition are adjacent and in order.
+type Place = Vec<u8>;
+
+fn place(partition_key: &str, sort_key: impl AsRef<[u8]>) -> Place {
+    [partition_key.as_bytes(), &[0xff], sort_key.as_ref()].concat()
+}
+
+impl Seen {
+    /// Returns the application's last read of an item, or `None` if it has never read the item.
+    pub(crate) fn last_read(&self, partition_key: &str, sort_key: &str) -> Option<Read> {
+        let place = place(partition_key, sort_key);
+        let read = self.recent.get(&place);
+        let listed_at = self.spans.revision_at(&place);
+        if listed_at == UNREAD || read.is_some_and(|read| read.revision >= listed_at) {
+            return read.cloned();
+        }
+        Some(Read {
+            // If nothing has been forgotten since the listing, the item was missing from it.
+            values: (Some(listed_at) > self.forgotten_upto).then(Vec::new),
+            expires: Vec::new(),
+            revision: listed_at,
+        })
+    }
+
+    /// Records a read of an item, unless a later read or edit has finished first.
+    pub(crate) fn note_read(&mut self, partition_key: &str, sort_key: &str, read: Read) {
+        let place = place(partition_key, sort_key);
+        if self
+            .recent
+            .get(&place)
+            .is_none_or(|known| known.revision <= read.revision)
+        {
+            self.remember(place, read);
+        }
+    }
+
+    /// Records the values that the application has written to an item. Its next edit is based on them.
+    pub(crate) fn note_edit(&mut self, partition_key: &str, sort_key: &str, written: Read) {
+        self.remember(place(partition_key, sort_key), written);
+    }
+
+    /// Records that the range `keys` was listed. Each of its existing items must also be passed to
+    /// [`note_read`](Self::note_read), unless [`forget_upto`](Self::forget_upto) covers `revision`.
+    pub(crate) fn note_listing(
+        &mut self,
+        partition_key: &str,
+        keys: &KeyRange,
+        revision: Revision,
+    ) {
+        let low = place(partition_key, &keys.low);
+        self.spans
+            .assign(low, place(partition_key, &keys.high), revision);
+        self.bound_spans();
+    }
+
+    /// Records that the values of a read at `revision` are not remembered.
+    pub(crate) fn forget_upto(&mut self, revision: Revision) {
+        self.forgotten_upto = self.forgotten_upto.max(Some(revision));
+    }
+
+    fn remember(&mut self, place: Place, read: Read) {
+        self.recent_bytes += bytes_of(&read);
+        if let Some(known) = self.recent.insert(place, read) {
+            self.recent_bytes -= bytes_of(&known);
+        }
+
+        while (self.recent.len() > limits::SEEN_ITEMS_MAX
+            || self.recent_bytes > limits::SEEN_BYTES_MAX)
+            && let Some((place, oldest)) = self.recent.pop_front()
+        {
+            self.recent_bytes -= bytes_of(&oldest);
+            self.forget_upto(oldest.revision);
+            self.spans.add(&place, oldest.revision);
+        }
+        self.bound_spans();
+    }
+
+    fn bound_spans(&mut self) {
+        if self.spans.0.len() <= limits::SEEN_SPANS_MAX {
+            return;
+        }
+
+        // A joined span must not look newer than a recent read of a key within it.
+        for (place, read) in &self.recent {
+            self.spans.add(place, read.revision);
+        }
+        self.forgotten_upto = self.forgotten_upto.max(self.spans.newest());
+        while self.spans.0.len() > limits::SEEN_SPANS_MAX / 2 {
+            self.spans.join_pairs();
+        }
+    }
+}
+
+fn bytes_of(read: &Read) -> usize {
+    read.values.as_deref().map_or(0, size_of)
+}
+
+/// Divides all places into consecutive ranges. Maps the start of each range to the revision at which it was last read.
+struct Spans(BTreeMap<Place, Revision>);
+
+impl Default for Spans {
+    fn default() -> Self {
+        Self(BTreeMap::from([(Place::new(), UNREAD)]))
+    }
+}
+
+impl Spans {
+    fn revision_at(&self, place: &[u8]) -> Revision {
+        let mut earlier = self
+            .0
+            .range::<[u8], _>((Bound::Unbounded, Bound::Included(place)));
+        earlier
+            .next_back()
+            .map_or(UNREAD, |(_, revision)| *revision)
+    }
+
+    fn newest(&self) -> Option<Revision> {
+        self.0
+            .values()
+            .copied()
+            .filter(|revision| *revision != UNREAD)
+            .max()
+    }
+
+    /// Sets the revision of the places from `low` up to, but not including, `high`.
+    fn assign(&mut self, low: Place, high: Place, revision: Revision) {
+        if low >= high {
+            return;
+        }
+        let beyond = self.revision_at(&high);
+        self.0.extract_if(&low..&high, |_, _| true).for_each(drop);
+        self.0.insert(low, revision);
+        self.0.insert(high, beyond);
+    }
+
+    /// Sets the revision of one place, unless its range was read at least as recently.
+    fn add(&mut self, place: &[u8], revision: Revision) {
+        let known = self.revision_at(place);
+        if known == UNREAD || known < revision {
+            self.assign(place.to_vec(), [place, &[0]].concat(), revision);
+        }
+    }
+
+    /// Halves the number of ranges. Each joined range gets the older revision.
+    fn join_pairs(&mut self) {
+        let mut spans = std::mem::take(&mut self.0).into_iter();
+        let next_pair = || {
+            let (start, first) = spans.next()?;
+            Some((
+                start,
+                spans.next().map_or(first, |(_, second)| first.min(second)),
+            ))
+        };
+        self.0 = std::iter::from_fn(next_pair).collect();
+    }
+}
