@@ -75,6 +75,8 @@ pub mod code {
     pub const KEY_TOO_LONG: &str = "KeyTooLong";
     /// The server may already have the edit, which is held back until the item is set, deleted or reverted.
     pub const MAYBE_SENT: &str = "MaybeSent";
+    /// The file is encrypted, and was opened without its key ring.
+    pub const NEEDS_KEY: &str = "NeedsKey";
     /// A conflict waits for a process that has a merge function.
     pub const NEEDS_MERGE: &str = "NeedsMerge";
     /// A later library has written the file.
@@ -83,6 +85,8 @@ pub mod code {
     pub const NO_CREDENTIALS: &str = "NoCredentials";
     /// The item to move does not exist.
     pub const NO_SUCH_KEY: &str = "NoSuchKey";
+    /// The file was created without encryption, and cannot be opened with a key ring.
+    pub const NOT_ENCRYPTED: &str = "NotEncrypted";
     /// The write would exceed a quota.
     pub const QUOTA_EXCEEDED: &str = "QuotaExceeded";
     /// A response or an event exceeds the client's size limit.
@@ -95,6 +99,8 @@ pub mod code {
     pub const UNDELIVERABLE: &str = "Undeliverable";
     /// The local copy belongs to another bucket or cluster.
     pub const UNKNOWN_STORE: &str = "UnknownStore";
+    /// The server's version of the item cannot be decrypted. The item keeps its last readable value.
+    pub const UNREADABLE: &str = "Unreadable";
     /// The call cannot succeed because of unsent edits.
     pub const UNSENT: &str = "Unsent";
 }

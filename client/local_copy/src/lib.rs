@@ -9,6 +9,7 @@
 //! | `sync` | The engine's tasks, as async functions. |
 //! | `handle` | The application's calls. |
 //! | `file` | The SQLite file, and the rules that need a transaction. |
+//! | [`encryption`] | Key rings, and the format of encrypted values. |
 //! | `rules` | The rules without any I/O. |
 
 pub mod encryption;

@@ -50,6 +50,10 @@ pub(crate) const BACKOFF_BASE: Duration = Duration::from_millis(250);
 /// The maximum backoff of a local copy after a failure.
 pub(crate) const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
+/// How long received items wait for the key ring before they are stored as unreadable, and how long a batch may wait
+/// for the receiver after the ring was read for it.
+pub(crate) const RING_WAIT_MAX: Duration = Duration::from_secs(5);
+
 /// The interval at which a local copy resends items that were rejected as too large, in case a limit was raised.
 pub(crate) const REFUSAL_BACKOFF: Duration = Duration::from_mins(10);
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::encryption::KeyRing;
 use crate::{IndexKey, ItemKey};
 
 /// The partitions that a local copy covers.
@@ -41,6 +42,9 @@ pub struct Options {
     pub include: Option<Include>,
     /// The indexes by their names.
     pub indexes: BTreeMap<String, Index>,
+    /// Encrypts the values that are sent, and accepts no other values. It must be set when the file is created. An
+    /// encrypted file that is opened without it can be read and edited, but does not sync.
+    pub encryption: Option<KeyRing>,
     /// Whether the greatest partition keys and sort keys arrive first.
     pub newest_first: bool,
     /// Whether the local copy syncs all the time, which is the default, or only during calls of `sync`.
@@ -60,6 +64,7 @@ impl Default for Options {
             merge: None,
             include: None,
             indexes: BTreeMap::new(),
+            encryption: None,
             newest_first: false,
             background: true,
             sharing: Sharing::default(),

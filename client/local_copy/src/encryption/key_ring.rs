@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard};
 use ring::hmac;
 
 use super::KeyError;
@@ -11,6 +12,7 @@ use super::cipher::{Cipher, KeyId, derive, key_id_of};
 use super::contents::Contents;
 use super::secret::{Role, Secret};
 use super::update::{Change, RingUpdate};
+use crate::engine::Host;
 
 /// The end of the key of the partition that contains a key ring.
 pub const RING_PARTITION: &str = "~keys";
@@ -39,6 +41,7 @@ pub(super) struct Known {
     pub contents: Contents,
     /// The derived keys, by partition key.
     ciphers: HashMap<(KeyId, String), Arc<Cipher>>,
+    hosts: Vec<Weak<dyn Host>>,
 }
 
 impl KeyRing {
@@ -62,6 +65,7 @@ impl KeyRing {
                 secret,
                 contents: Contents::default(),
                 ciphers: HashMap::new(),
+                hosts: Vec::new(),
             }),
         })))
     }
@@ -163,6 +167,55 @@ impl KeyRing {
         self.cipher(id, partition_key)?.unseal(sort_key, value)
     }
 
+    /// Returns the number of known keys. An unreadable value can only become readable when this number grows.
+    pub(crate) fn key_count(&self) -> usize {
+        self.known().contents.keys.len()
+    }
+
+    /// Returns a number that grows with the ring's contents.
+    pub(crate) fn size(&self) -> usize {
+        let Contents {
+            keys,
+            members,
+            revoked,
+        } = &self.known().contents;
+        keys.len() + members.len() + revoked.len()
+    }
+
+    /// Returns whether `value` names a key that the ring lacks.
+    pub(crate) fn lacks_key_of(&self, value: &[u8]) -> bool {
+        key_id_of(value).is_some_and(|id| !self.known().contents.keys.contains_key(&id))
+    }
+
+    /// Adds the keys of the sealed rings that a file has saved. Returns whether the file has the whole ring.
+    pub(crate) fn load(&self, saved: impl AsRef<[Vec<u8>]>) -> bool {
+        let (current, _) = self.absorb(saved.as_ref());
+        current == self.known().contents
+    }
+
+    /// Returns the sealed rings with which a file replaces the rings that it has `saved`. Those of other secrets stay.
+    pub(crate) fn saved_with(&self, mut saved: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
+        self.absorb(&saved);
+        let known = self.known();
+        saved.retain(|ring| self.unseal_ring(known.secret, ring).is_none());
+        saved.push(self.seal_ring(known.secret, self.role(), &known.contents));
+        saved
+    }
+
+    /// Wakes the driver of a local copy after each update that makes the ring grow, so that the ring is saved.
+    pub(crate) fn wake_on_growth(&self, host: &Arc<dyn Host>) {
+        let mut known = self.known();
+        known.hosts.retain(|host| host.strong_count() > 0);
+        known.hosts.push(Arc::downgrade(host));
+    }
+
+    pub(super) fn wake_hosts(&self) {
+        let hosts = self.known().hosts.clone();
+        for host in hosts.iter().filter_map(Weak::upgrade) {
+            host.wake();
+        }
+    }
+
     /// Adds the keys of the sealed `rings` that the secret opens. Returns the union of those that
     /// the current secret has sealed, and whether all could be opened.
     pub(super) fn absorb(&self, rings: &[Vec<u8>]) -> (Contents, bool) {
@@ -220,8 +273,7 @@ impl KeyRing {
     }
 
     pub(super) fn known(&self) -> MutexGuard<'_, Known> {
-        // The contents only grow, so they are valid also after a panic.
-        self.0.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.known.lock()
     }
 
     fn cipher(&self, id: KeyId, partition_key: &str) -> Result<Arc<Cipher>, KeyError> {

@@ -12,6 +12,7 @@ mod secret;
 mod tests;
 mod update;
 
+use crate::{Error, ErrorKind, code};
 pub use cipher::OVERHEAD_BYTES;
 pub use key_ring::{KeyRing, RING_PARTITION};
 pub use update::{Change, RingUpdate};
@@ -81,5 +82,28 @@ impl KeyError {
             Self::Contended => "Contended",
             Self::InvalidResponse => "InvalidResponse",
         }
+    }
+}
+
+impl From<KeyError> for Error {
+    fn from(error: KeyError) -> Self {
+        let kind = match error {
+            KeyError::MistypedSecret | KeyError::UnknownMember(_) | KeyError::TooManyMembers => {
+                ErrorKind::InvalidRequest
+            }
+            KeyError::WrongSecret | KeyError::NoKeyRing | KeyError::NotOwner => ErrorKind::Denied,
+            KeyError::KeyRingExists
+            | KeyError::UnknownKey
+            | KeyError::Unreadable
+            | KeyError::Contended => ErrorKind::Conflict,
+            KeyError::InvalidResponse => ErrorKind::Unavailable,
+        };
+        // By the time that an application sees an unknown key, the ring has been read in vain.
+        let code = if error == KeyError::UnknownKey {
+            code::UNREADABLE
+        } else {
+            error.code()
+        };
+        Self::new(kind, code, error.to_string())
     }
 }

@@ -104,6 +104,15 @@ impl RingUpdate {
     /// # Errors
     /// The reason why the update has failed. It then makes no further request.
     pub fn respond(&mut self, status: u16, body: &[u8]) -> Result<(), KeyError> {
+        let size = self.ring.size();
+        let result = self.advance(status, body);
+        if self.ring.size() != size {
+            self.ring.wake_hosts();
+        }
+        result
+    }
+
+    fn advance(&mut self, status: u16, body: &[u8]) -> Result<(), KeyError> {
         self.phase = match (std::mem::replace(&mut self.phase, Phase::Done), status) {
             (Phase::Reading, 200) => self.plan(body)?,
             (Phase::Writing { contents, .. }, 200) => {

@@ -14,7 +14,7 @@ use super::rows::{Rows, Snapshot};
 use super::state::{Header, Health, PartitionState, Summary, SyncFailure, VERSION};
 use super::step::{Outcome, PartitionStep, Step, random_id};
 use super::{migration, stored};
-use crate::{Error, ItemKey, Options, Progress, Result, Scope, Sharing, Status, code};
+use crate::{Error, ErrorKind, ItemKey, Options, Progress, Result, Scope, Sharing, Status, code};
 
 /// An open file.
 pub(crate) struct Disk {
@@ -84,7 +84,7 @@ impl Disk {
     ) -> Result<Self> {
         let open = |random: &mut StdRng| {
             let database = Database::open_or_create(path)?;
-            let header = prepare(&database, path, scope, options.is_feed, random)?;
+            let header = prepare(&database, path, scope, options, random)?;
             Ok((database, Arc::new(header)))
         };
         let (database, header) = open(&mut random).map_err(|error| naming(path, error))?;
@@ -455,7 +455,7 @@ fn prepare(
     database: &Database,
     path: &Path,
     scope: &Scope,
-    is_feed: bool,
+    options: &Options,
     random: &mut StdRng,
 ) -> Result<Header> {
     let refuse = |problem: &str| Err(Error::invalid(format!("{} {problem}", path.display())));
@@ -488,26 +488,41 @@ fn prepare(
         // Another process may have been faster.
         let found = inspect()?;
         if !is_current(&found) {
-            create(database, path, scope, is_feed && found.is_none(), random)?;
+            create(
+                database,
+                path,
+                scope,
+                found.is_none().then_some(options),
+                random,
+            )?;
         }
         transaction.commit()?;
     }
 
     let json = database.header_json()?.ok_or_else(Error::closed)?;
     let header: Header = from_json(&json)?;
-    match (header.acknowledged, is_feed) {
+    if options.encryption.is_some() && header.key_rings.is_none() {
+        let message = "this local copy was created without `encryption`: copy its items to a new, encrypted partition, \
+                       or erase it";
+        return Err(Error::new(
+            ErrorKind::InvalidRequest,
+            code::NOT_ENCRYPTED,
+            message,
+        ));
+    }
+    match (header.acknowledged, options.is_feed) {
         (Some(_), false) => refuse("belongs to a change feed").map(|_| header),
         (None, true) => refuse("is a local copy, and not a change feed").map(|_| header),
         _ => Ok(header),
     }
 }
 
-/// Creates the tables and the header, and moves the content of an old file into them.
+/// Creates the tables and the header, and moves the content of an old file into them. Only a new file has `options`.
 fn create(
     database: &Database,
     path: &Path,
     scope: &Scope,
-    is_feed: bool,
+    options: Option<&Options>,
     random: &mut StdRng,
 ) -> Result<()> {
     database
@@ -520,7 +535,10 @@ fn create(
         partition_key: scope.key().to_owned(),
         is_prefix: matches!(scope, Scope::Prefix(_)),
         identity: random_id(random, 16),
-        acknowledged: is_feed.then_some(0),
+        acknowledged: options.is_some_and(|options| options.is_feed).then_some(0),
+        key_rings: options
+            .and_then(|options| options.encryption.as_ref())
+            .map(|_| Vec::new()),
         progress: Some(Progress::default()),
         ..Header::default()
     };

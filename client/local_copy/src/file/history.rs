@@ -225,7 +225,11 @@ impl PartitionState {
     /// Returns whether the server may have lost the version of the item that `record` is based on.
     pub(crate) fn may_have_lost_base(&self, record: &Record) -> bool {
         let intact = self.recovery.map_or(NO_VERSION, |recovery| recovery.intact);
-        let is_later = !record.base.is_empty() && record.version > intact;
+        let is_later = if record.base.is_empty() {
+            record.unreadable.is_some()
+        } else {
+            record.version > intact
+        };
         // The end of the batch in flight causes another reset, which handles the batch's items.
         (is_later || record.deferred.is_some() || !record.maybe_sent.is_empty()) && !record.is_sent
     }

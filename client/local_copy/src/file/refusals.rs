@@ -28,6 +28,9 @@ pub(crate) const LASTING: &[&str] = &[
 /// The code of a deletion that waits for the write of its move. The application sees it only if that write is refused.
 const MOVING: &str = "Moving";
 
+const UNREADABLE_MESSAGE: &str = "the server's value is not encrypted, is damaged, or needs a key that this device \
+                                  lacks: wait for the key, or call `discard_unreadable`";
+
 pub(crate) fn held_back() -> Error {
     let message = "this edit waits for an edit of the same `set_many` or move that was rejected or is held back";
     Error::conflict(code::HELD_BACK, message)
@@ -35,7 +38,9 @@ pub(crate) fn held_back() -> Error {
 
 /// Returns why `record` is held back, if it is.
 pub(super) fn reason_for_holding(record: &Record) -> Option<Error> {
-    let (code, message) = if record.deferred.is_some() {
+    let (code, message) = if record.is_unreadable() {
+        (code::UNREADABLE, UNREADABLE_MESSAGE)
+    } else if record.deferred.is_some() {
         (
             code::NEEDS_MERGE,
             "this edit conflicts with a change on the server: open the copy with its `merge`",
@@ -116,13 +121,25 @@ impl Step<'_> {
 
 impl PartitionStep<'_, '_> {
     pub(crate) fn refuse(&mut self, key: &str, error: &Error) -> Result<()> {
+        self.list_refusal(key, error, true)
+    }
+
+    /// Lists an item as refused. An unreadable item is listed also without an edit, but does not count as blocked then.
+    pub(super) fn list_refusal(&mut self, key: &str, error: &Error, is_unsent: bool) -> Result<()> {
         self.forget_refusal(key)?;
-        let row = params![self.id, key, error.kind.name(), error.code, error.message];
+        let row = params![
+            self.id,
+            key,
+            !is_unsent,
+            error.kind.name(),
+            error.code,
+            error.message
+        ];
         self.database.execute(
-            "INSERT INTO troupe_k2v_refusals VALUES (?, ?, 0, ?, ?, ?)",
+            "INSERT INTO troupe_k2v_refusals VALUES (?, ?, ?, ?, ?, ?)",
             row,
         )?;
-        self.state.blocked += 1;
+        self.state.blocked += u64::from(is_unsent);
         self.file.header.refusal_changes += 1;
         Ok(())
     }

@@ -237,7 +237,11 @@ impl<'a> Rows<'a> {
 
     /// Writes the row of `record`, or deletes the row if nothing needs to be remembered. No counter is updated.
     pub(super) fn put(&self, record: &Record) -> Result<()> {
-        if !record.is_unsent() && record.local.is_empty() && record.forgotten.is_empty() {
+        if !record.is_unsent()
+            && record.local.is_empty()
+            && record.forgotten.is_empty()
+            && record.unreadable.is_none()
+        {
             let deletion = "DELETE FROM troupe_k2v_items WHERE partition_id = ? AND key = ?";
             return self
                 .database

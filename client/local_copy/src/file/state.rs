@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::rules::position::Position;
 use crate::rules::receipt::{Instances, Receipt};
 use crate::rules::record::ABSENT;
+use crate::rules::value::Values;
 use crate::{Error, ErrorKind, Progress, Result, Scope, code};
 
 /// The version of the file's format. Raise it with each release that adds, renames or redefines anything in the file.
@@ -45,6 +46,9 @@ pub(crate) struct Header {
     pub(crate) identity: String,
     /// The last `Options::device_id` with which the file was opened.
     pub(crate) device_id: Option<String>,
+    /// The sealed key rings. It is `Some` if and only if the local copy is encrypted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) key_rings: Option<Values>,
     /// The last instance that has written the file with `Sharing::OneProcess`.
     pub(crate) owner: Option<String>,
 

@@ -217,6 +217,8 @@ impl PartitionStep<'_, '_> {
         if old.is_unsent() || new.is_unsent() {
             self.review_refusals(old, &new)?;
             self.review_moves(old, &new)?;
+        } else if old.is_unreadable() || new.is_unreadable() {
+            self.review_refusals(old, &new)?;
         }
         Ok(new)
     }
@@ -238,6 +240,10 @@ impl PartitionStep<'_, '_> {
             .execute("DELETE FROM troupe_k2v_entries WHERE partition_id = ?", id)?;
         self.database
             .execute("DELETE FROM troupe_k2v_changes WHERE partition_id = ?", id)?;
+        let unreadable = self
+            .database
+            .execute("DELETE FROM troupe_k2v_refusals WHERE partition_id = ?", id)?;
+        self.file.header.refusal_changes += unreadable;
         let deletion = "DELETE FROM troupe_k2v_items WHERE partition_id = ? RETURNING key";
         for key in self
             .database
@@ -324,11 +330,11 @@ impl PartitionStep<'_, '_> {
         {
             self.retry(&code)?;
         }
-        if old.is_unsent() && (new.local != old.local || old.is_held_back() || !new.is_unsent()) {
+        if old.is_held_back() || (old.is_unsent() && (new.local != old.local || !new.is_unsent())) {
             self.forget_refusal(&new.key)?;
         }
         if let Some(reason) = refusals::reason_for_holding(new) {
-            self.refuse(&new.key, &reason)?;
+            self.list_refusal(&new.key, &reason, new.is_unsent())?;
         }
         if old.group > 0 && (old.is_held_back() || new.departure == Some(Departure::Waiting)) {
             self.retry(code::HELD_BACK)?;

@@ -186,6 +186,20 @@ impl Handle {
         }
         Ok(())
     }
+
+    /// Removes from the server the values for which an item is reported as `Unreadable`. If the item has no readable
+    /// value there, this device's value or deletion replaces them. [`revert`](Self::revert) cancels an unsent discard.
+    pub fn discard_unreadable(&self, partition_key: &str, sort_key: &str) -> Result<()> {
+        self.0.check_partition(partition_key)?;
+        check_sort_key(sort_key)?;
+        let discard =
+            |record: &mut Record| record.discards_unreadable = record.unreadable.is_some();
+        self.0.write(|step| {
+            step.partition(partition_key, |step| {
+                step.modify(sort_key, discard).map(drop)
+            })
+        })
+    }
 }
 
 impl OpenCopy {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use crate::encryption::RING_PARTITION;
 use crate::engine::{CallbackFailure, Host};
 use crate::file::disk::Disk;
 use crate::file::leadership::Candidacy;
@@ -87,11 +88,23 @@ impl OpenCopy {
     }
 
     pub(crate) fn best_rank(&self) -> Rank {
-        if self.options.merge.is_some() {
+        if self.lacks_key() {
+            Rank::CannotRead
+        } else if self.options.merge.is_some() {
             Rank::Full
         } else {
             Rank::CannotMerge
         }
+    }
+
+    /// Returns whether the file is encrypted, but was opened without its key ring.
+    pub(crate) fn lacks_key(&self) -> bool {
+        self.options.encryption.is_none() && self.disk.header().key_rings.is_some()
+    }
+
+    /// Returns whether a partition contains a key ring, which an encrypted local copy would take for an unreadable item.
+    pub(crate) fn is_ring(&self, partition_key: &str) -> bool {
+        partition_key.ends_with(RING_PARTITION) && self.disk.header().key_rings.is_some()
     }
 
     /// Resets the rank of this process unless it leads, so that it can take over and try its credentials again.
@@ -134,6 +147,11 @@ impl OpenCopy {
     }
 
     fn check_partition(&self, partition_key: &str) -> Result<()> {
+        if self.is_ring(partition_key) {
+            return Err(Error::invalid(format!(
+                "partition keys that end with {RING_PARTITION} are reserved for key rings"
+            )));
+        }
         if self.scope.covers(partition_key) {
             return Ok(());
         }

@@ -70,6 +70,13 @@ pub(crate) struct Record {
     /// are as if this version had not been received.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) deferred: Option<Box<RemoteItem>>,
+    /// The server's encrypted version of the item, if any of its values cannot be decrypted. The other fields are as if
+    /// this version had not been received.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) unreadable: Option<Box<RemoteItem>>,
+    /// Whether the application has asked to remove the values that cannot be decrypted.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) discards_unreadable: bool,
     /// The base, local and remote values of a conflict that this device has left as two siblings, for a later merge.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) conflict: Option<Box<[Values; 3]>>,
@@ -134,6 +141,9 @@ pub(crate) struct RemoteItem {
     pub(crate) expires: Vec<Expiry>,
     pub(crate) etag: String,
     pub(crate) tokens: Vec<String>,
+    /// The values that cannot be decrypted. If there are any, all `values` are still encrypted.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) unreadable: Values,
 }
 
 /// One value of an item on the server.
@@ -208,6 +218,7 @@ impl RemoteItem {
                 .collect(),
             values: siblings.into_iter().map(|sibling| sibling.value).collect(),
             etag,
+            unreadable: Vec::new(),
         }
     }
 
@@ -217,11 +228,25 @@ impl RemoteItem {
             expires: Vec::new(),
             etag: ABSENT.to_owned(),
             tokens: Vec::new(),
+            unreadable: Vec::new(),
         }
     }
 
     pub(crate) fn exists(&self) -> bool {
         !self.values.is_empty()
+    }
+
+    /// Returns whether the item has both readable and unreadable values.
+    fn is_partly_readable(&self) -> bool {
+        (1..self.values.len()).contains(&self.unreadable.len())
+    }
+
+    fn first_unreadable_token(&self) -> Option<&String> {
+        self.tokens.get(
+            self.values
+                .iter()
+                .position(|value| self.unreadable.contains(value))?,
+        )
     }
 }
 
@@ -258,6 +283,8 @@ impl Record {
             is_inherited: false,
             expects_merge: false,
             deferred: None,
+            unreadable: None,
+            discards_unreadable: false,
             conflict: None,
             departure: None,
             since: 0,
@@ -268,13 +295,16 @@ impl Record {
         }
     }
 
-    /// Returns whether the item must be written: its values differ from `base`, or an edit has removed its expiry.
+    /// Returns whether the item must be written: its values differ from `base`, or an edit removes its expiry or
+    /// unreadable values.
     pub(crate) fn differs(&self) -> bool {
         let had_expiry = self
             .own
             .first()
             .is_some_and(|own| self.base_expiry(own).is_some());
-        self.local != self.base || (had_expiry && self.expires.is_none())
+        self.local != self.base
+            || (had_expiry && self.expires.is_none())
+            || self.discards_unreadable
     }
 
     pub(crate) fn is_unsent(&self) -> bool {
@@ -283,7 +313,15 @@ impl Record {
 
     /// Returns whether the item waits for the application, for a merge function or for the other half of its move.
     pub(crate) fn is_held_back(&self) -> bool {
-        self.is_in_doubt || self.deferred.is_some() || self.departure == Some(Departure::Waiting)
+        self.is_in_doubt
+            || self.is_unreadable()
+            || self.deferred.is_some()
+            || self.departure == Some(Departure::Waiting)
+    }
+
+    /// Returns whether the item waits for a key, for a readable version, or for the application's discard.
+    pub(crate) fn is_unreadable(&self) -> bool {
+        self.unreadable.is_some() && !self.discards_unreadable
     }
 
     pub(crate) fn is_sendable(&self) -> bool {
@@ -298,7 +336,7 @@ impl Record {
 
     /// Returns the server's version of the item if it still needs a merge, because of siblings or a deferred conflict.
     pub(crate) fn unmerged(&self) -> Option<RemoteItem> {
-        if !self.has_only_siblings() {
+        if !self.has_only_siblings() || self.unreadable.is_some() {
             return self.deferred.as_deref().cloned();
         }
         Some(RemoteItem {
@@ -306,6 +344,7 @@ impl Record {
             expires: self.base_expires.clone(),
             etag: self.etag.clone(),
             tokens: self.tokens.clone(),
+            unreadable: Vec::new(),
         })
     }
 
@@ -391,7 +430,7 @@ impl Record {
             expires: self.expiries_of(&shown),
             values: shown,
             etag: self.etag.clone(),
-            tokens: Vec::new(),
+            ..RemoteItem::absent()
         };
         if read.values.is_some() {
             return Some(offline.received(&current, merge));
@@ -454,6 +493,7 @@ impl Record {
         let mut record = Self {
             own: Vec::new(),
             is_in_doubt: false,
+            discards_unreadable: false,
             edits: self.edits_with(edit),
             ..self.clone()
         };
@@ -515,6 +555,16 @@ impl Record {
         item: &RemoteItem,
         merge: Option<MergeValues<'_>>,
     ) -> Self {
+        if !item.unreadable.is_empty() {
+            return self.received_unreadable(item);
+        }
+        if self.unreadable.is_some() {
+            return self
+                .clone()
+                .without_unreadable()
+                .received_after(loss, item, merge);
+        }
+
         // A move has removed only the values that it took along. A merge could delete another device's edit too.
         let merge = merge.filter(|_| self.departure.is_none());
         let expects_merge = self.expects_merge && self.departure.is_none();
@@ -568,6 +618,20 @@ impl Record {
 
     /// Returns the one value that the next write sends, or none for a deletion.
     pub(crate) fn next_values(&self) -> Values {
+        match &self.unreadable {
+            // The local values follow once the readable siblings have been merged.
+            Some(item) if item.is_partly_readable() => return Vec::new(),
+            Some(_) => {
+                return self
+                    .own
+                    .iter()
+                    .chain(&self.local)
+                    .take(1)
+                    .cloned()
+                    .collect();
+            }
+            None => {}
+        }
         let added = || self.local.iter().find(|value| !self.base.contains(value));
         self.own
             .first()
@@ -591,6 +655,15 @@ impl Record {
             token: None,
         };
 
+        if let Some(item) = &self.unreadable {
+            if item.is_partly_readable() {
+                write.token = Some(item.first_unreadable_token()?.clone());
+            } else {
+                write.etag = Some(item.etag.clone());
+            }
+            return Some(write);
+        }
+
         let is_dropped = |value: &Value| !self.local.contains(value);
         if self
             .base
@@ -606,6 +679,13 @@ impl Record {
 
     /// Returns the record after the server has applied `write`, with the written value added to `base`.
     pub(crate) fn confirmed(&self, write: &ItemWrite) -> Self {
+        let is_discard = |item: &RemoteItem| {
+            item.is_partly_readable() && item.first_unreadable_token() == write.token.as_ref()
+        };
+        if self.unreadable.as_deref().is_some_and(is_discard) {
+            return self.clone();
+        }
+
         // A write with a token keeps the old base for now, because only the next event shows which value it removed.
         let left: &[Value] = if write.etag.is_some() {
             &[]
@@ -632,8 +712,27 @@ impl Record {
             was_tried: false,
             deferred: None,
             edits: self.newest_edit(),
+            ..self.clone().without_unreadable()
+        }
+    }
+
+    /// A discard applies only to the values that were unreadable when the application asked for it.
+    fn received_unreadable(&self, item: &RemoteItem) -> Self {
+        let has_no_new_value =
+            |old: &RemoteItem| without(&item.unreadable, &old.unreadable).is_empty();
+        Self {
+            unreadable: Some(Box::new(item.clone())),
+            discards_unreadable: self.discards_unreadable
+                && self.unreadable.as_deref().is_some_and(has_no_new_value),
+            deferred: None,
             ..self.clone()
         }
+    }
+
+    fn without_unreadable(mut self) -> Self {
+        self.unreadable = None;
+        self.discards_unreadable = false;
+        self
     }
 
     fn overwritten(

@@ -203,7 +203,10 @@ impl<'a> Directory<'a> {
                     EventKind::Partition(partition) => {
                         let is_held = !excluded.contains(&partition.key)
                             || self.state().leaving.contains(&partition.key);
-                        if is_held && self.term.copy.scope.covers(&partition.key) {
+                        if is_held
+                            && self.term.copy.scope.covers(&partition.key)
+                            && !self.term.copy.is_ring(&partition.key)
+                        {
                             self.term.agenda.lock().hear(&partition.key, partition.tag);
                         }
                     }

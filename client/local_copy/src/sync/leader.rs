@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use super::encryption::save_ring;
 use super::shared_watch::{Board, SharedWatch};
 use super::term::Term;
 use super::{indexer, remote};
@@ -68,6 +69,12 @@ pub(crate) fn open(
     // If no process is syncing, the health that the last leader has saved is stale.
     if let Some(_leadership) = candidacy.take() {
         disk.report(Health::default());
+    }
+
+    if let Some(ring) = &options.encryption {
+        ring.wake_on_growth(&driver.host);
+        // The file can be read on a full disk.
+        save_ring(&disk, ring).ok();
     }
 
     let runtime = Runtime::new(driver.host.clone());
@@ -268,6 +275,9 @@ impl Context {
             Box::pin(indexer::run(self)),
             Box::pin(self.lead()),
         ];
+        if let Some(ring) = self.ring() {
+            tasks.push(Box::pin(self.keep_ring_saved(ring)));
+        }
         if self.shared_watch.is_none() {
             tasks.push(Box::pin(self.board.serve()));
         }

@@ -4,6 +4,7 @@
 //! leader            announces changes, ends calls of `sync`, retries refused items, elects the syncing process
 //! ├── indexer       keeps the indexes up to date
 //! └── term          exists while this process leads, and publishes the health
+//!     ├── encryption    reads the key ring
 //!     └── directory     only for a prefix: follows the tag watch, and starts and stops sessions
 //!         └── session       one partition
 //!             ├── receiver      applies the server's changes
@@ -13,6 +14,7 @@
 //! Any task can be cancelled at any wait, without cleanup. Its successor then recovers as after a crash.
 
 mod directory;
+mod encryption;
 mod events;
 mod indexer;
 pub(crate) mod leader;

@@ -23,6 +23,8 @@ pub(super) struct Planner {
     is_turn_of_suspects: bool,
     /// The groups that exceed one batch, and are sent in parts.
     oversized: BTreeSet<u64>,
+    /// The number of bytes by which encryption lengthens each value.
+    overhead: usize,
 }
 
 enum Unit {
@@ -32,6 +34,13 @@ enum Unit {
 }
 
 impl Planner {
+    pub(super) fn new(overhead: usize) -> Self {
+        Self {
+            overhead,
+            ..Self::default()
+        }
+    }
+
     /// Returns the records of the next batch, which omits the keys in `held`.
     pub(super) fn choose(
         &mut self,
@@ -125,7 +134,7 @@ impl Planner {
 
     /// Returns the size in a request of values that have this size in base64.
     fn sent_size(&self, size: usize) -> usize {
-        size
+        size + self.overhead.div_ceil(3) * 4
     }
 
     fn is_tied(&self, record: &Record) -> bool {

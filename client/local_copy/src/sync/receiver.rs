@@ -10,10 +10,12 @@ use std::convert::Infallible;
 use std::future::pending;
 use std::mem;
 
+use super::encryption::opened;
 use super::events::{Event, EventKind, Prune, Reset};
 use super::remote::{self, Watch};
 use super::session::Session;
 use super::term::{Failures, Term};
+use crate::encryption::KeyRing;
 use crate::engine::runtime::Runtime;
 use crate::engine::tasks::{beside, race};
 use crate::file::batches::ReceiptRead;
@@ -119,6 +121,10 @@ impl<'a> Receiver<'a> {
         self.report(true);
 
         let attempt = async {
+            // Without any key, the whole listing would be stored as unreadable.
+            if let Some(ring) = self.term.ring().filter(|ring| ring.key_count() == 0) {
+                self.term.read_ring(ring).await?;
+            }
             self.check_receipt().await?;
             self.forget_bases().await?;
             self.follow().await?;
@@ -477,6 +483,7 @@ impl<'a> Receiver<'a> {
             )
             .await?;
         }
+        self.retry_unreadable().await?;
         self.merge_backlog().await?;
 
         let now = self.runtime.now();
@@ -501,6 +508,55 @@ impl<'a> Receiver<'a> {
         flags.is_ready = true;
         flags.is_following = true;
         Ok(())
+    }
+
+    /// Decrypts the unreadable items again, if the key ring has grown since the last attempt.
+    async fn retry_unreadable(&self) -> Result<()> {
+        let Some(ring) = self.term.ring() else {
+            return Ok(());
+        };
+        // Without background syncing, the term may end before it has read the ring.
+        if !self.term.copy.options.background && self.session.flags().tried_key_count == 0 {
+            self.term.try_to_read_ring(ring).await;
+        }
+        let key_count = ring.key_count();
+        if key_count == self.session.flags().tried_key_count {
+            return Ok(());
+        }
+
+        let keys = Vec::from_iter(
+            self.term
+                .unreadable()
+                .remove(self.session.key())
+                .unwrap_or_default(),
+        );
+        for keys in keys.chunks(limits::STEP_ITEMS) {
+            let records = self.partition.read(|rows| rows.records(keys))?;
+            let items = records
+                .into_iter()
+                .filter_map(|record| Some((record.key, *record.unreadable?)));
+            self.merge_and_store_checked(
+                self.opened(ring, items.collect()),
+                &Items::new(),
+                Upto::Stored,
+            )
+            .await?;
+            self.runtime.sleep(limits::STEP_DELAY).await;
+        }
+        self.session.flags().tried_key_count = key_count;
+        Ok(())
+    }
+
+    fn opened(&self, ring: &KeyRing, mut items: Items) -> Items {
+        for (key, item) in &mut items {
+            *item = opened(
+                ring,
+                self.session.key(),
+                key,
+                mem::replace(item, RemoteItem::absent()),
+            );
+        }
+        items
     }
 
     /// Merges the conflicts that were received while the file was synced without a working merge function.
@@ -539,10 +595,30 @@ impl<'a> Receiver<'a> {
         let receipts: Items = items
             .extract_if(.., |key, _| key.starts_with(RECEIPT_PREFIX))
             .collect();
+        if let Some(ring) = self.term.ring() {
+            if items
+                .values()
+                .flat_map(|item| &item.values)
+                .any(|value| ring.lacks_key_of(&value.0))
+            {
+                self.term.try_to_read_ring(ring).await;
+            }
+            items = self.opened(ring, items);
+        }
+        self.merge_and_store_checked(items, &receipts, upto).await
+    }
+
+    /// Does the same as [`merge_and_store`](Self::merge_and_store), after checking for other copies of the file.
+    async fn merge_and_store_checked(
+        &self,
+        items: Items,
+        receipts: &Items,
+        upto: Upto<'_>,
+    ) -> Result<()> {
         if self.has_conflicts(&items)? {
             self.check_for_copies().await?;
         }
-        self.merge_and_store(items, &receipts, upto).await
+        self.merge_and_store(items, receipts, upto).await
     }
 
     fn has_conflicts(&self, items: &Items) -> Result<bool> {
@@ -653,6 +729,7 @@ impl<'a> Receiver<'a> {
         let known = state
             .predecessor
             .as_ref()
+            .filter(|_| item.unreadable.is_empty())
             .map(|predecessor| predecessor.account_for(old.clone(), &item, last_edit));
 
         let record = known.as_ref().unwrap_or(&old);

@@ -228,13 +228,25 @@ pub(super) async fn read_receipt(
 /// Deletes a receipt that no file uses any more, so the request is as safe to retry as a read.
 pub(super) async fn delete_receipt(runtime: &Runtime, receipt: &ItemKey) -> Result<()> {
     let body = json!({"ops": [{"sk": receipt.sort_key, "delete": true}]});
-    let request = post(
-        RequestKind::Read,
-        Some(&receipt.partition_key),
-        vec![("transact", String::new())],
-        &body,
-    );
-    runtime.send(request).response().await.map(drop)
+    transact(runtime, &receipt.partition_key, body.to_string())
+        .await
+        .map(drop)
+}
+
+/// Sends a transaction that is as safe to retry as a read.
+pub(super) async fn transact(
+    runtime: &Runtime,
+    partition_key: &str,
+    body: String,
+) -> Result<Response> {
+    let request = Request {
+        kind: RequestKind::Read,
+        method: "POST",
+        partition_key: Some(partition_key.to_owned()),
+        query: vec![("transact", String::new())],
+        body: body.into_bytes(),
+    };
+    runtime.send(request).response().await
 }
 
 /// Returns the number of items in the first partition whose key begins with `prefix`.

@@ -5,10 +5,12 @@ use std::convert::Infallible;
 use std::mem;
 use std::time::Duration;
 
+use super::encryption::sealed;
 use super::planner::Planner;
 use super::remote;
 use super::session::Session;
 use super::term::{Failures, Term};
+use crate::encryption::OVERHEAD_BYTES;
 use crate::file::disk::Followed;
 use crate::file::refusals;
 use crate::file::state::Batch;
@@ -50,7 +52,7 @@ impl<'a> Sender<'a> {
             session,
             term: &session.term,
             partition: &session.partition,
-            planner: Planner::default(),
+            planner: Planner::new(session.term.ring().map_or(0, |_| OVERHEAD_BYTES)),
             has_new_credentials: false,
             has_just_broken_off: false,
             broken_uploads: BTreeMap::new(),
@@ -80,8 +82,13 @@ impl<'a> Sender<'a> {
         let has_stale_error = flags.sending.last.is_some() || flags.turns.has_losses();
         let must_answer = self.is_sync_waiting() && !self.term.is_prefix();
         let is_needed = state.has_sendable() || must_answer || has_stale_error;
-        let may_send = flags.is_ready && !flags.is_merging && state.predecessor.is_none();
-        state.batch.is_some() || (may_send && is_needed)
+        drop(flags);
+        state.batch.is_some() || (is_needed && self.may_send())
+    }
+
+    fn may_send(&self) -> bool {
+        let flags = self.session.flags();
+        flags.is_ready && !flags.is_merging && self.partition.state().predecessor.is_none()
     }
 
     fn is_sync_waiting(&self) -> bool {
@@ -128,6 +135,18 @@ impl<'a> Sender<'a> {
 
     async fn send(&mut self) -> Result<()> {
         let runtime = &self.term.runtime;
+        if let Some(ring) = self.term.ring() {
+            // A member may have been removed, or the server may have lost the newest key.
+            self.term.read_ring(ring).await?;
+            if runtime
+                .timeout(limits::RING_WAIT_MAX, runtime.until(|| self.may_send()))
+                .await
+                .is_none()
+            {
+                return Ok(());
+            }
+        }
+
         let Some(Prepared { batch, writes }) = self.partition.write(|step| self.prepare(step))?
         else {
             // All unsent items are held back at another device's request.
@@ -135,6 +154,10 @@ impl<'a> Sender<'a> {
             return Ok(());
         };
 
+        let writes = match self.term.ring() {
+            Some(ring) => sealed(ring, self.session.key(), writes)?,
+            None => writes,
+        };
         self.session.flags().has_skipped = false;
         self.note_batch();
         match remote::write_batch(runtime, self.session.key(), &writes).await {

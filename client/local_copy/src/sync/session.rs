@@ -41,6 +41,8 @@ pub(super) struct Flags {
     pub(super) is_merging: bool,
     /// Whether the receiver has skipped a change because of the batch in flight.
     pub(super) has_skipped: bool,
+    /// The number of keys with which the unreadable items were last tried.
+    pub(super) tried_key_count: usize,
     pub(super) must_restart: bool,
     /// The number of the last call of `sync` before the current watch started.
     pub(super) asked: u64,
@@ -58,7 +60,11 @@ impl Session {
     }
 
     pub(super) async fn run(&self) -> Infallible {
-        race(Receiver::new(self).run(), Sender::new(self).run()).await
+        let syncing = race(Receiver::new(self).run(), Sender::new(self).run());
+        match self.term.ring() {
+            Some(ring) => race(syncing, self.retry_unreadable(ring)).await,
+            None => syncing.await,
+        }
     }
 
     pub(super) fn key(&self) -> &str {

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::directory::Directory;
 use super::leader::Context;
 use super::session::Session;
-use crate::engine::tasks::race;
+use crate::engine::tasks::{Task, forever};
 use crate::file::state::{Health, Rank, SyncFailure};
 use crate::rules::agenda::Agenda;
 use crate::{Error, ErrorKind, Result, Scope, code, limits};
@@ -88,7 +88,19 @@ impl Term {
             state: Mutex::default(),
         });
         term.report("", Condition::default());
-        race(term.sync(), term.report_lag()).await
+
+        let mut tasks: Vec<Task<'_, _>> = if term.copy.lacks_key() {
+            vec![Box::pin(term.report_missing_key())]
+        } else {
+            vec![Box::pin(term.sync()), Box::pin(term.report_lag())]
+        };
+        if let Some(ring) = term.ring() {
+            tasks.push(Box::pin(term.watch_ring(ring)));
+            if term.is_prefix() {
+                tasks.push(Box::pin(term.wake_unreadable(ring)));
+            }
+        }
+        forever(tasks).await
     }
 
     pub(super) fn is_prefix(&self) -> bool {
@@ -103,6 +115,20 @@ impl Term {
     /// Forgets the condition of a session that has ended.
     pub(super) fn withdraw(&self, partition_key: &str) {
         self.publish(|state| drop(state.conditions.remove(partition_key)));
+    }
+
+    pub(super) fn is_reporting(&self, partition_key: &str) -> bool {
+        self.state.lock().conditions.contains_key(partition_key)
+    }
+
+    /// Returns whether all conditions but that of one partition have caught up, and have no error.
+    pub(super) fn is_live_apart_from(&self, partition_key: &str) -> bool {
+        let is_live = |condition: &Condition| condition.is_following && condition.errors.is_empty();
+        self.state
+            .lock()
+            .conditions
+            .iter()
+            .all(|(key, condition)| key == partition_key || is_live(condition))
     }
 
     pub(super) fn set_write_denied(&self, is_denied: bool) {
