@@ -81,7 +81,7 @@ class Directory {
   #session
   #watch
   #publish
-  /** @type {{ live?: boolean, offline?: boolean, error?: object, rank?: number }} */
+  /** @type {{ live?: boolean, isLagging?: boolean, offline?: boolean, error?: object, rank?: number }} */
   #ownReport = {}
   /** @type {Map<string, Visit>} */
   #visits = new Map()
@@ -430,6 +430,7 @@ class Directory {
     const { error, offline = false } = reports.find(({ error }) => error) ?? {}
     const best = bestRankOf(this.#disk.options)
     const rank = reports.reduce((lowest, { rank = best }) => Math.min(lowest, rank), best)
-    return { live: Boolean(this.#ownReport.live) && !error, offline, error, rank }
+    const isLagging = reports.some((report) => report.isLagging)
+    return { live: Boolean(this.#ownReport.live) && !isLagging && !error, offline, error, rank }
   }
 }

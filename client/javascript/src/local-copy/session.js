@@ -96,7 +96,8 @@ export class Session {
     const offline = isOutage(error)
     this.#timeLag()
     const live = this.isFollowing && !this.#isLagging && !error
-    this.#publish({ live, offline, error: error && summaryOf(error), rank: this.rank })
+    const isLagging = this.#isLagging
+    this.#publish({ live, offline, isLagging, error: error && summaryOf(error), rank: this.rank })
     this.disk.condition.notify()
   }
 

@@ -18,7 +18,7 @@ import { Syncer } from './syncer.js'
  */
 
 export class Visit {
-  /** @type {{ offline?: boolean, error?: object, rank?: number }} The latest sync status. */
+  /** @type {{ offline?: boolean, isLagging?: boolean, error?: object, rank?: number }} */
   report = {}
   /** Whether the tag watch has named the partition since its own watch last began. */
   isChanged = false

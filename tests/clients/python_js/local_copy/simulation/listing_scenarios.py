@@ -130,6 +130,27 @@ def an_idle_copy_of_a_prefix_keeps_one_watch_and_makes_no_requests(user: User, k
 
 
 @for_each_kind
+def a_copy_of_a_prefix_is_not_live_while_one_partition_lags(user: User, kind) -> None:
+    slow, other = user.album("slow"), user.album("other")
+    slow.set("1", "x")
+    device = kind(prefix=user.prefix)
+    device.sync()
+    assert device.call("status")["live"]
+
+    device.call("holdMerges")
+    slow.insert("words", "tea")
+    slow.insert("words", "milk")
+    wait_until("the merge has begun", lambda: device.call("observed")["merges"])
+    other.set("1", "x")
+    time.sleep(4)
+    assert not device.call("status")["live"]
+    assert other.key in device.call("partitions")
+
+    device.call("releaseMerges")
+    wait_until("it is live again", lambda: device.call("status")["live"])
+
+
+@for_each_kind
 def a_change_feed_delivers_only_changes_across_restarts_and_a_long_absence(user: User, kind) -> None:
     def start() -> None:
         backend.restart()
