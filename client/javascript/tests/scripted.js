@@ -129,6 +129,12 @@ class Socket extends Duplex {
 
   setTimeout() {}
 
+  setKeepAlive() {}
+
+  ref() {}
+
+  unref() {}
+
   _read() {}
 
   async _write(chunk, _, written) {

@@ -143,6 +143,11 @@ function newPool(protocol) {
     // which is less than the round trip to a distant node.
     autoSelectFamilyAttemptTimeout: CONNECT_TIMEOUT_MS / 4,
   })
+
+  // If a request is aborted at once, Node.js would pool its socket while it is still connecting. The
+  // next request would then count as sent, and would have no connection timeout.
+  const keepSocketAlive = agent.keepSocketAlive.bind(agent)
+  agent.keepSocketAlive = (socket) => !socket.connecting && keepSocketAlive(socket)
   return { http, agent }
 }
 
