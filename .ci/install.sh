@@ -138,6 +138,12 @@ provide_current_caddy() {
     locked conda once caddy micromamba create --quiet --yes --prefix "$shared/conda-caddy" --channel conda-forge caddy
 }
 
+# Installs conda-forge's Node.js as $shared/conda-nodejs/bin/node. The `node` on the path remains the oldest version that
+# the client supports, which has no `node:sqlite`.
+provide_current_node() {
+    locked conda once nodejs micromamba create --quiet --yes --prefix "$shared/conda-nodejs" --channel conda-forge 'nodejs>=26'
+}
+
 # Installs cargo-deny from conda-forge, or else builds it from source, which takes minutes.
 provide_cargo_deny() {
     provide_conda cargo-deny || cargo install --quiet --locked --debug --target-dir "$scratch" cargo-deny

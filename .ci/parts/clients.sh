@@ -75,6 +75,14 @@ javascript_client() {
     else
         skip "the scripted behaviours in JavaScript" "they need Node.js 20.16 or newer"
     fi
+    if provide_current_node; then
+        suites+=(
+            "$shared/conda-nodejs/bin/node --test-reporter=dot $tests/sqlite.js"
+            "TROUPE_TEST_ONLY=write_without_a_connection $shared/conda-nodejs/bin/node $tests/scripted.js"
+        )
+    else
+        skip "JavaScript's local copies on SQLite" "micromamba cannot install a current Node.js"
+    fi
     if provide esbuild; then
         # This fails if the client imports a module of Node.js.
         esbuild --bundle --platform=browser --outdir=bundled --log-level=warning node_modules/troupe-k2v/{*,adapters/*}.js
@@ -210,6 +218,12 @@ local_copies() {
     binaries
     draw_seed TROUPE_TEST_SEED
     simulate_local_copies client/javascript $(seq "$TROUPE_TEST_SEED" $((TROUPE_TEST_SEED + 99)))
+    if provide_current_node; then
+        PATH=$shared/conda-nodejs/bin:$PATH TROUPE_TEST_STORE=sqlite simulate_local_copies client/javascript javascript \
+            scenarios "$TROUPE_TEST_SEED" "prefix:$TROUPE_TEST_SEED"
+    else
+        skip "the scenarios on JavaScript's SQLite store" "micromamba cannot install a current Node.js"
+    fi
     try_local_copies client/javascript 1 scenarios $(seq "$TROUPE_TEST_SEED" $((TROUPE_TEST_SEED + 4)))
     try_local_copies client/javascript 3 scenarios $(seq $((TROUPE_TEST_SEED + 5)) $((TROUPE_TEST_SEED + 9)))
 }

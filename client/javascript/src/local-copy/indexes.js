@@ -29,6 +29,7 @@ export class Indexes {
   #definitions
   /** Whether this tab's versions have replaced the other versions in the header. */
   #isRegistered = false
+  #isSuspended = false
   /** @type {Promise<void> | undefined} */
   #updating
 
@@ -44,7 +45,19 @@ export class Indexes {
     return this.#definitions.has(name)
   }
 
-  /** Registers this tab's indexes, and derives all their missing entries, in short steps. */
+  /** Starts or stops the update in the background. Resolves when a stopped update has ended. */
+  async setSuspended(/** @type {boolean} */ isSuspended) {
+    this.#isSuspended = isSuspended
+    // A query repeats a failed update, and reports its error.
+    if (this.#definitions.size) {
+      await (isSuspended ? this.#updating : this.update())?.catch(() => {})
+    }
+  }
+
+  /**
+   * Registers this tab's indexes, and derives their missing entries in short steps. While the local
+   * copy is suspended, it makes only one step.
+   */
   update() {
     return this.#updating ??= this.#update().finally(() => (this.#updating = undefined))
   }
@@ -154,6 +167,7 @@ export class Indexes {
     // A full device cannot commit, so look for work before beginning a step.
     while (await this.#findWork(await disk.refresh())) {
       await disk.write((commit) => this.#derive(commit), 'relaxed')
+      if (this.#isSuspended) return
     }
   }
 

@@ -40,6 +40,8 @@ export class Replica {
   /** @type {boolean | undefined} Whether the storage is safe from eviction, if that is known. */
   #isPersistent
   #hasAskedToPersist = false
+  /** Counts the calls of `resume`, so that a slow `suspend` does not undo a later `resume`. */
+  #resumptions = 0
 
   /**
    * @param {any} source A `Partition` or a `Prefix`.
@@ -51,10 +53,9 @@ export class Replica {
     this.#caller = callerOf(source)
     disk.onChange = (/** @type {[string, string[]][]} */ changed) => this.#announce(changed)
 
-    // The indexes are registered first, so that no received item needs a second visit. A query
-    // repeats a failed update, and reports its error.
+    // The indexes are registered first, so that no received item needs a second visit.
     this.indexes = new Indexes(disk)
-    if (disk.options.indexes.size) this.indexes.update().catch(() => {})
+    this.indexes.setSuspended(false)
 
     const { isPrefix, key } = this.scope
     this.#top = isPrefix ? disk : new PartitionDisk(disk, key)
@@ -134,12 +135,17 @@ export class Replica {
   }
 
   async suspend() {
-    await Promise.all([this.#leadership.suspend(), this.disk.setSuspended(true)])
+    const resumptions = this.#resumptions
+    await Promise.all([this.#leadership.suspend(), this.indexes.setSuspended(true)])
+    if (resumptions !== this.#resumptions) return
+    await this.disk.setSuspended(true)
     closeIdleConnections()
   }
 
   resume() {
+    this.#resumptions++
     this.disk.setSuspended(false)
+    this.indexes.setSuspended(false)
     closeIdleConnections()
     this.#leadership.resume()
   }

@@ -77,8 +77,10 @@ export class Session {
    * Runs `work` in an atomic step, like `Disk.write`. If another session has become the leader,
    * ends this session and throws instead.
    */
-  write(work, durability = 'relaxed') {
-    return this.disk.write((step) => {
+  async write(work, durability = 'relaxed') {
+    // An ended session must not touch the store, which may be suspended.
+    this.signal.throwIfAborted()
+    return await this.disk.write((step) => {
       if (step.state.leader !== this.#id) this.end()
       this.signal.throwIfAborted()
       return work(step)

@@ -4,6 +4,7 @@ tests/vectors/behaviours.md must list the same scenarios.
 """
 
 import importlib
+import os
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -62,6 +63,8 @@ def select(trial: str, world: str) -> list[Scenario]:
     the name of a module."""
     scenarios = _load()
     runnable = [scenario for scenario in scenarios.values() if world in scenario.worlds]
+    if os.environ.get("TROUPE_TEST_STORE") == "sqlite":
+        runnable = [scenario for scenario in runnable if not _needs_indexed_db(scenario.function)]
     if trial == "scenarios":
         return [_implemented(scenario) for scenario in runnable]
     if trial.endswith("_scenarios"):
@@ -90,6 +93,11 @@ def _implemented(scenario: Scenario) -> Scenario:
     if not scenario.function.__module__.endswith(PREFIX_MODULES):
         return scenario
     return scenario._replace(casts=[cast for cast in scenario.casts if {*cast} <= PREFIX_LANGUAGES])
+
+
+def _needs_indexed_db(function: Callable) -> bool:
+    is_damaged = function.__name__ == "a_damaged_database_does_not_keep_the_other_copies_on_the_device"
+    return is_damaged or function.__module__.endswith(".reconnection_scenarios")
 
 
 def _load() -> dict[str, Scenario]:

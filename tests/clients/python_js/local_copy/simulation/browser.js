@@ -10,7 +10,7 @@ import { dropConnections, IDBKeyRange, indexedDB, newDatabase } from './indexed-
 import { cancel, loop, runDueTasks, schedule } from './tasks.js'
 
 /** Whether the local copies are stored in SQLite instead of IndexedDB. */
-const HAS_SQLITE = process.argv.includes('sqlite')
+const HAS_SQLITE = process.env.TROUPE_TEST_STORE === 'sqlite'
 
 const profiles = new Map()
 const tabs = new Map()

@@ -48,11 +48,15 @@ export class SqliteDisk {
       return rows
     }
 
+    // The statements that prepare a connection take no time, because scenarios count tasks.
+    let isPrepared = false
+    const nextTask = (ms) => new Promise((resolve) => schedule(loop.tab, resolve, ms))
     const query = async (sql, parameters) => {
-      if (!database.isTransaction) {
-        await new Promise((resolve) => schedule(loop.tab, resolve, this.#settings.diskMs))
-      }
-      return run(sql, parameters)
+      if (isPrepared && !database.isTransaction) await nextTask(this.#settings.diskMs)
+      const rows = run(sql, parameters)
+      if (isPrepared && sql === 'COMMIT') await nextTask(0)
+      isPrepared ||= sql === 'COMMIT'
+      return rows
     }
     return { query, close() {} }
   }
