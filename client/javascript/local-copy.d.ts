@@ -1,3 +1,4 @@
+import type { KeyRing } from './encryption.js'
 import type { CallOptions, Content, DELETE, Partition, Prefix, Value } from './troupe-k2v.js'
 
 /**
@@ -62,6 +63,10 @@ export interface SyncStatus {
    * `set`, `delete` or `revert` is called. With the code `NeedsMerge`, a conflict is waiting for a
    * tab that has a `merge` function. With the code `HeldBack`, the edit waits for another edit of
    * the same `setMany` or `move`.
+   *
+   * With the code `Unreadable`, an encrypted local copy cannot decrypt the server's version of the
+   * item, which need not have an edit. The item keeps its last readable value, and its edits wait
+   * for the missing key, a readable version or `discardUnreadable`.
    */
   readonly refused: readonly {
     readonly partitionKey: string
@@ -212,6 +217,12 @@ export interface LocalCopyOptions {
   indexes?: Record<string, IndexDefinition>
   /** Whether the greatest partition keys and sort keys arrive first. */
   newestFirst?: boolean
+  /**
+   * Encrypts the values that are sent with this ring's keys, and accepts no other values. It must be
+   * given when the local copy is created, or else `open` fails with `NotEncrypted`. An encrypted
+   * local copy that is opened without it can be read and edited, but reports `NeedsKey`.
+   */
+  encryption?: KeyRing
   /** Where the local copy is stored. The default is the browser's IndexedDB. */
   storage?: LocalStorage
 }
@@ -305,6 +316,12 @@ export interface LocalItems {
    * cancels that upload only if the server has rejected it.
    */
   revert(sortKey: string): Promise<void>
+  /**
+   * Removes from the server the values for which the item is reported as `Unreadable`. If the item
+   * has no readable value there, this device's value or deletion replaces them. Another device may
+   * be able to read them, so ask the user first. `revert` cancels an unsent discard.
+   */
+  discardUnreadable(sortKey: string): Promise<void>
 }
 
 /** What all local copies offer. `Key` identifies an item. */

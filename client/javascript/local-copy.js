@@ -13,12 +13,15 @@
 //   directory, visit, tag-watch          which partitions of a prefix the leader syncs
 //   sender, planner, turns, batches      sending local edits to the server
 //   receiver, intake, position, history  storing the server's changes on disk
+//   encryption                           the key ring, and values as the server has them
 //   network, own-watch, shared-stream    the connections that receive these changes
 
 import { checkCount, checked } from './src/arguments.js'
+import { KeyRing } from './src/encryption/key-ring.js'
 import { InvalidRequest } from './src/errors.js'
 import { Copy, PrefixCopy } from './src/local-copy/copy.js'
 import { Disk } from './src/local-copy/disk.js'
+import { checkNotRing, Encryption } from './src/local-copy/encryption.js'
 import { definitionsOf } from './src/local-copy/indexes.js'
 import { RECEIPT_UNUSED_MIN_SECONDS } from './src/local-copy/limits.js'
 import { nameOf } from './src/local-copy/names.js'
@@ -39,9 +42,14 @@ export class LocalCopy extends Copy {
     checkCount('LocalCopy.open', arguments, 2)
     const { bucket } = callerOf(source, 'LocalCopy.open')
     const scope = { key: source.key, isPrefix: source instanceof Prefix }
-    const names = ['merge', 'indexes', 'newestFirst', ...(scope.isPrefix ? ['include'] : [])]
+    const names = ['merge', 'indexes', 'newestFirst', 'encryption']
+    if (scope.isPrefix) names.push('include')
     const { user, storage, ...rest } = checkedWithUser('LocalCopy.open', options, names)
-    const settings = { ...rest, scope, indexes: definitionsOf(rest.indexes) }
+    const encryption = 'encryption' in rest
+      ? new Encryption(KeyRing.keysOf(rest.encryption))
+      : undefined
+    const settings = { ...rest, scope, indexes: definitionsOf(rest.indexes), encryption }
+    if (encryption && !scope.isPrefix) checkNotRing(scope.key)
 
     const disk = await Disk.open(storage, nameOf(user, bucket, scope), settings)
     const replica = new Replica(source, disk)
@@ -105,6 +113,10 @@ export class LocalCopy extends Copy {
 
   revert(...parameters) {
     return this.#items.revert(...parameters)
+  }
+
+  discardUnreadable(...parameters) {
+    return this.#items.discardUnreadable(...parameters)
   }
 }
 

@@ -958,4 +958,14 @@ export function setCrypto(crypto: {
   // deno-lint-ignore no-explicit-any
   digest(algorithm: any, data: Uint8Array): Promise<ArrayBuffer>
   getRandomValues(bytes: Uint8Array): unknown
+  /** Only for a `KeyRing`: AES-256-GCM, as in Web Crypto. The 16-byte tag ends the ciphertext. */
+  encrypt?: AesGcm
+  /** Must reject if the tag does not match. */
+  decrypt?: AesGcm
 }): void
+
+export type AesGcm = (
+  parameters: { iv: Uint8Array; additionalData: Uint8Array },
+  key: Uint8Array,
+  data: Uint8Array,
+) => Promise<ArrayBuffer | Uint8Array>

@@ -16,16 +16,16 @@ export function setCrypto(crypto) {
 }
 
 /**
- * Returns the object that has the function `name`, which is `'digest'` or `'getRandomValues'`.
- * Throws if the runtime lacks it.
+ * Returns the object that has the function `name`, which is `'digest'`, `'encrypt'` or
+ * `'getRandomValues'`. Throws if the runtime lacks it.
  */
 export function cryptoFor(name) {
   const { crypto } = globalThis
-  const owner = suppliedCrypto ?? (name === 'digest' ? crypto?.subtle : crypto)
+  const owner = suppliedCrypto ?? (name === 'getRandomValues' ? crypto : crypto?.subtle)
   if (owner?.[name]) return owner
   throw new InvalidRequest(
     'Web Crypto is missing: a page must come from https or localhost, Node.js must be 20 or ' +
-      'newer, and React Native needs `setCrypto`',
+      'newer, and React Native needs `setCrypto` with ' + `\`${name}\``,
   )
 }
 

@@ -4,8 +4,8 @@
 //   associated data = version, key id, sort key
 //   partition's key = derive(data key, "troupe value", context, partition key)
 
-import { hex, utf8 } from '../encoding.js'
-import { aesGcm, concat, derive, fromHex, randomBytes, TAG_BYTES } from './primitives.js'
+import { hex, randomBytes, utf8 } from '../encoding.js'
+import { aesGcm, concat, derive, fromHex, TAG_BYTES } from './primitives.js'
 
 /** @typedef {import('./primitives.js').Bytes} Bytes */
 

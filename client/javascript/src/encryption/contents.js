@@ -3,9 +3,8 @@
 //
 //   {"keys": {"ID": {"generation": 1, "key": "KEY"}}, "members": {"SECRET": "bob"}, "revoked": ["SECRET"]}
 
-import { decodeText, hex } from '../encoding.js'
+import { decodeText, hex, randomBytes } from '../encoding.js'
 import { KEY_ID_BYTES } from './cipher.js'
-import { randomBytes } from './primitives.js'
 
 /**
  * @typedef {object} DataKey

@@ -3,7 +3,7 @@
 
 import { utf8 } from '../encoding.js'
 import { hmac, hmacKey } from '../hashes.js'
-import { builtin } from '../runtime.js'
+import { builtin, cryptoFor } from '../runtime.js'
 
 /**
  * @typedef {Uint8Array<ArrayBuffer>} Bytes
@@ -25,8 +25,11 @@ const native = builtin('crypto')
 export async function aesGcm(key) {
   if (native) return nativeAesGcm(key)
 
-  const { subtle } = crypto
-  const imported = await subtle.importKey('raw', key, 'AES-GCM', false, ['encrypt', 'decrypt'])
+  const subtle = cryptoFor('encrypt')
+  // The functions that `setCrypto` has got take the key's bytes.
+  const imported = subtle.importKey
+    ? await subtle.importKey('raw', key, 'AES-GCM', false, ['encrypt', 'decrypt'])
+    : key
   /** @type {(method: 'encrypt' | 'decrypt') => AesGcm['encrypt']} */
   const call = (method) => async (iv, additionalData, input) =>
     new Uint8Array(await subtle[method]({ name: 'AES-GCM', iv, additionalData }, imported, input))
@@ -62,11 +65,6 @@ export async function derive(key, ...parts) {
  */
 export async function authenticate(key, data) {
   return new Uint8Array(await hmac(await hmacKey(key), data))
-}
-
-/** @param {number} count */
-export function randomBytes(count) {
-  return crypto.getRandomValues(new Uint8Array(count))
 }
 
 /** @param {ArrayLike<number>[]} parts */

@@ -4,10 +4,10 @@
 // The text has 28 characters of Crockford's base32, which encode 128 random bits and their CRC-12.
 // The CRC detects every wrong character, and every swap of neighbours.
 
-import { hex } from '../encoding.js'
+import { hex, randomBytes } from '../encoding.js'
 import { InvalidRequest } from '../errors.js'
 import { KEY_ID_BYTES } from './cipher.js'
-import { derive, fromHex, randomBytes } from './primitives.js'
+import { derive, fromHex } from './primitives.js'
 
 /**
  * @typedef {'owner' | 'member'} Role The owner has the recovery code, and writes the ring. A member

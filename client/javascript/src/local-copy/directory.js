@@ -7,6 +7,7 @@
 // then resumed. If the resumed watch catches up without having named the partition, the partition
 // did not change in between. client/local-copies.md has the whole rule.
 
+import { RING_PARTITION } from '../encryption/keys.js'
 import { Partition } from '../partition.js'
 import { callerOf } from '../prefix.js'
 import { forgetStore } from './history.js'
@@ -237,7 +238,8 @@ class Directory {
    * @param {string} key
    */
   #includes(key) {
-    const { include } = this.#disk.options
+    const { include, encryption } = this.#disk.options
+    if (encryption && key.endsWith(RING_PARTITION)) return false
     try {
       const answer = include ? include(key) : true
       if (answer instanceof Promise) throw new TypeError('`include` must not be async')

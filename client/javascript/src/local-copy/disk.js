@@ -4,6 +4,7 @@
 // A commit succeeds only if no other commit has succeeded since it read the header, which is enough
 // to make it atomic. The lock around a commit only avoids such conflicts, so it is safe to steal.
 
+import { InvalidRequest } from '../errors.js'
 import { serialiser } from '../time.js'
 import { Commit } from './commit.js'
 import { Condition } from './condition.js'
@@ -25,6 +26,7 @@ import { closedError } from './stores/store.js'
  * @property {(partitionKey: string) => unknown} [include]
  * @property {boolean} [newestFirst]
  * @property {boolean} [isFeed]
+ * @property {import('./encryption.js').Encryption} [encryption]
  */
 
 export class Disk {
@@ -70,12 +72,19 @@ export class Disk {
       let header
       while (!(header = await store.header()) || header.isErased) {
         const fresh = newHeader((header?.revision ?? 0) + 1)
+        if (options.encryption) fresh.keyRings = []
         await store.commit(fresh, { clears: [], rows: [] }, 'strict')
+      }
+      if (options.encryption && !header.keyRings) {
+        const problem = 'this local copy was created without `encryption`'
+        const message = `${problem}: copy its items to a new, encrypted partition, or erase it`
+        throw new InvalidRequest(message, { code: 'NotEncrypted' })
       }
 
       disk = new Disk(storage, name, store, header, options)
       if (!options.scope.isPrefix) disk.hold(options.scope.key)
       disk.#show(header, await disk.#textsAt(header), [])
+      await options.encryption?.attach(disk)
       return disk
     } catch (error) {
       disk?.close()

@@ -150,6 +150,15 @@ export class Editor {
     })
   }
 
+  /** @param {string} sortKey */
+  discardUnreadable(sortKey) {
+    return this.#run([sortKey], async (step) => {
+      const [record] = await step.records([sortKey])
+      if (record.unreadable) step.store(record, record.with({ discardsUnreadable: true }))
+      return new Map()
+    })
+  }
+
   /**
    * Moves the item `from` of this editor's partition to the item `to` of the partition of `target`.
    *

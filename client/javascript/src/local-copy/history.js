@@ -30,6 +30,7 @@ import { ABSENT, without } from './record.js'
  * @property {number} firstVersion
  * @property {boolean} isSent
  * @property {object} [deferred]
+ * @property {object} [unreadable]
  *
  * @typedef {object} Checkpoint
  * @property {number} version The newest version that the checkpoint's event id covers.
@@ -178,8 +179,9 @@ export async function beginRecovery(step, intact, isLoss) {
  * @param {{ recovery?: Recovery }} state
  * @param {StoredRecord} record
  */
-export function mayHaveLostBase({ recovery }, { base, version, deferred, maybeSent, isSent }) {
-  const isLater = base.length > 0 && version > (recovery?.intact ?? -1)
+export function mayHaveLostBase({ recovery }, record) {
+  const { base, version, deferred, unreadable, maybeSent, isSent } = record
+  const isLater = base.length ? version > (recovery?.intact ?? -1) : Boolean(unreadable)
   // The end of the batch in flight causes another reset, which handles the batch's items.
   return (isLater || Boolean(deferred) || maybeSent.length > 0) && !isSent
 }

@@ -15,6 +15,7 @@ import { advance, newPosition, see } from './position.js'
 import { accountFor, receiptOf } from './receipt.js'
 import { RECEIPTS } from '../receipts.js'
 import { ABSENT, etagOf, remoteItemOf, same } from './record.js'
+import { unreadableKeys } from './step.js'
 
 export class Intake {
   /** Whether the local copy has received everything that the server had when the watch began. */
@@ -129,6 +130,7 @@ export class Intake {
     const records = await this.#disk.database.records([...this.#disk.state.contended])
     const expired = records.filter(({ baseExpires }) => baseExpires.some((at) => at && at < soon))
     await this.#receive(deletions(keysOf(expired)), cursor)
+    await this.#retryUnreadable()
     if (this.#merge && !this.#session.hasMergedBacklog) await this.#mergeBacklog()
 
     await this.#write(async (step) => {
@@ -142,6 +144,23 @@ export class Intake {
     })
     this.#replacedAmong = undefined
     this.isReady = this.#session.isFollowing = true
+  }
+
+  /** Decrypts the unreadable items again, if the key ring has grown since the last attempt. */
+  async #retryUnreadable() {
+    const { options: { encryption }, partitionKey, state } = this.#disk
+    const keyCount = encryption?.keyCount
+    if (keyCount === this.#session.triedKeyCount) return
+
+    const keys = unreadableKeys(state)
+    while (keys.length) {
+      const records = await this.#disk.database.records(keys.splice(0, STEP_MAX.items))
+      const sealed = records.map(({ key, unreadable }) => [key, unreadable])
+      const items = await encryption.opened(partitionKey, new Map(sealed.filter(([, it]) => it)))
+      if (await this.#hasConflicts(items)) await this.#checkForCopies()
+      await this.#mergeAndStore(items)
+    }
+    this.#session.triedKeyCount = keyCount
   }
 
   /**
@@ -167,7 +186,9 @@ export class Intake {
     if (!items.size && !isAll) return
     const receipts = [...items].filter(([key]) => key.startsWith(RECEIPTS))
     const others = [...items].filter(([key]) => !key.startsWith(RECEIPTS))
-    const remoteItems = new Map(others.map(([key, item]) => [key, remoteItemOf(item)]))
+    const sent = new Map(others.map(([key, item]) => [key, remoteItemOf(item)]))
+    const { options: { encryption }, partitionKey } = this.#disk
+    const remoteItems = await encryption?.opened(partitionKey, sent, this.#signal) ?? sent
 
     if (await this.#hasConflicts(remoteItems)) await this.#checkForCopies()
     await this.#mergeAndStore(remoteItems, async (step, isLast) => {
@@ -241,10 +262,12 @@ export class Intake {
       return
     }
 
-    let known = predecessor ? accountFor(predecessor, old, item, this.#disk.lastEditAtOpen) : old
+    let known = predecessor && !item.unreadable
+      ? accountFor(predecessor, old, item, this.#disk.lastEditAtOpen)
+      : old
     // `merge` might let the deletion of a move win over an edit that the target does not contain.
     const mayMerge = this.#merge && !old.move
-    if (old.move) known = known.with({ expectsMerge: false })
+    if (old.move && !item.unreadable) known = known.with({ expectsMerge: false })
     const merge = (...sides) => merges.resultFor(known, sides)
     const loss = recovery && {
       replaced: old.base.length ? [] : this.#replacedAmong(old.key, item),

@@ -168,6 +168,13 @@ export class Items {
     await this.#editor.revert(sortKey)
   }
 
+  /** @param {string} sortKey */
+  async discardUnreadable(sortKey) {
+    checkCount('discardUnreadable', arguments, 1)
+    checkEditable(sortKey)
+    await this.#editor.discardUnreadable(sortKey)
+  }
+
   /**
    * @param {string} method
    * @param {string} sortKey

@@ -186,6 +186,19 @@ export const LOSSES = { toAsk: 2, toReport: 4 }
  */
 export const TURN = { rounds: 4, shortestMs: 2_000, longestMs: 30_000 }
 
+// --- Encryption
+
+/**
+ * How long received items wait for the key ring before they are stored as unreadable, and how long
+ * a batch may wait for the receiver after the ring was read for it.
+ */
+export const RING_WAIT_MAX_MS = 5_000
+/**
+ * The delay between reads of the key ring while items are unreadable or the ring cannot be used. It
+ * doubles from `first` up to `longest`.
+ */
+export const RING_BACKOFF_MS = { first: 5_000, longest: 60_000 }
+
 // --- Receipts
 
 /** The maximum lengths of the lists in a receipt. See receipt.js for what a full list means. */

@@ -18,6 +18,16 @@ export class Planner {
   #isTurnOfSuspects = false
   /** The groups that exceed one batch, and are sent in parts. */
   #oversized = new Set()
+  #overhead
+
+  /** `overheadBytes` is the number of bytes by which encryption lengthens each value. */
+  constructor(overheadBytes) {
+    this.#overhead = Math.ceil(overheadBytes / 3) * 4
+  }
+
+  isLarge(unit) {
+    return this.#bytesOf(unit) > LARGE_ITEM_BYTES
+  }
 
   /** Returns the records to send in the next batch, excluding the sort keys in `held`. */
   async choose(step, held) {
@@ -59,7 +69,7 @@ export class Planner {
    * large item may be the cause.
    */
   sendInParts(unit) {
-    if (bytesOf(unit) <= BATCH_MAX.bytes || unit.some(({ isLarge }) => isLarge)) return false
+    if (this.#bytesOf(unit) <= BATCH_MAX.bytes || unit.some(({ isLarge }) => isLarge)) return false
     for (const { group } of unit) this.#oversized.add(group)
     return true
   }
@@ -83,6 +93,10 @@ export class Planner {
     return larger
   }
 
+  #bytesOf(unit) {
+    return unit.reduce((sum, { local }) => sum + sizeOf(local) + local.length * this.#overhead, 0)
+  }
+
   #isTied({ group }) {
     return group > 0 && !this.#oversized.has(group)
   }
@@ -100,8 +114,8 @@ export class Planner {
 
     this.#isTurnOfSuspects = true
     let bytes = 0
-    return (await step.records(ordinary)).filter(({ local }) =>
-      (bytes += sizeOf(local)) <= BATCH_MAX.bytes
+    return (await step.records(ordinary)).filter((record) =>
+      (bytes += this.#bytesOf([record])) <= BATCH_MAX.bytes
     )
   }
 
@@ -121,9 +135,9 @@ export class Planner {
       waiting = waiting.concat(waits)
 
       const isFull = batch.length + unit.length > BATCH_MAX.items
-      if (!isFull && !isLarge(unit) && bytes + bytesOf(unit) <= BATCH_MAX.bytes) {
+      if (!isFull && !this.isLarge(unit) && bytes + this.#bytesOf(unit) <= BATCH_MAX.bytes) {
         batch.push(...unit)
-        bytes += bytesOf(unit)
+        bytes += this.#bytesOf(unit)
       } else if (!batch.length) {
         return { batch: unit, waiting }
       } else if (unit.length > 1) {
@@ -163,14 +177,6 @@ export class Planner {
     }
     return undefined
   }
-}
-
-export function isLarge(unit) {
-  return bytesOf(unit) > LARGE_ITEM_BYTES
-}
-
-function bytesOf(unit) {
-  return unit.reduce((bytes, { local }) => bytes + sizeOf(local), 0)
 }
 
 function growthOf(unit) {

@@ -82,6 +82,9 @@ export class Receiver {
     await this.#intake.forgetBases()
 
     session.reportSilence(signal, () => this.isReady)
+    // Without any key, the whole listing would be stored as unreadable.
+    const { encryption } = session.disk.options
+    if (encryption?.keyCount === 0) await this.#network.diagnosed(encryption.readRing(signal))
     const endTurn = await this.#network.takeTurn(signal)
     const watch = new OwnWatch(this.#network, endTurn, signal, { mayStayOpen: !this.#visit })
     await this.#checkReceipt(signal)

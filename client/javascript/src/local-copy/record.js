@@ -15,6 +15,8 @@ import { ITEM_EDITS_MAX, LARGE_ITEM_BYTES } from './limits.js'
  */
 export const ABSENT = 'absent'
 
+const READABLE = { unreadable: undefined, discardsUnreadable: false }
+
 /** The state of one item in a local copy. Records are immutable: methods return a new record. */
 export class Record {
   key
@@ -84,6 +86,15 @@ export class Record {
    */
   deferred = undefined
   /**
+   * The server's encrypted version of the item, if any of its values cannot be decrypted. The other
+   * fields do not reflect this version.
+   *
+   * @type {import('./encryption.js').RemoteItem | undefined}
+   */
+  unreadable = undefined
+  /** Whether the application has asked to remove the values that cannot be decrypted. */
+  discardsUnreadable = false
+  /**
    * The base, local and remote values of a conflict that this device left as two concurrent values.
    * They are kept so that a later `merge` knows the base.
    */
@@ -130,11 +141,11 @@ export class Record {
 
   /**
    * Whether the item needs to be written, because its values differ from the server's, or because
-   * the edit removes an expiry.
+   * the edit removes an expiry or unreadable values.
    */
   get differs() {
     const endsExpiry = this.#isSetToLast && this.#baseExpiry(this.own[0]) !== null
-    return !same(this.local, this.base) || endsExpiry
+    return !same(this.local, this.base) || endsExpiry || this.discardsUnreadable
   }
 
   get isUnsent() {
@@ -142,7 +153,13 @@ export class Record {
   }
 
   get isSendable() {
-    return this.differs && !this.isInDoubt && !this.deferred && !this.isWaiting
+    return this.differs && !this.isInDoubt && !this.deferred && !this.isWaiting &&
+      !this.isUnreadable
+  }
+
+  /** Whether the item waits for a key, for a readable version, or for the application's discard. */
+  get isUnreadable() {
+    return Boolean(this.unreadable) && !this.discardsUnreadable
   }
 
   /** Whether the item's deletion waits until the server has the target of its move. */
@@ -156,7 +173,7 @@ export class Record {
    * undefined.
    */
   get unmerged() {
-    if (!this.#hasOnlySiblings) return this.deferred
+    if (!this.#hasOnlySiblings || this.unreadable) return this.deferred
     return { values: this.base, expires: this.baseExpires, etag: this.etag, tokens: this.tokens }
   }
 
@@ -295,7 +312,8 @@ export class Record {
       forgotten: [],
       hasLostDeletion: false,
     }
-    return this.with({ ...stored, own: [], isInDoubt: false, edits: this.#editsWith(edit) })
+    const flags = { isInDoubt: false, discardsUnreadable: false }
+    return this.with({ ...stored, ...flags, own: [], edits: this.#editsWith(edit) })
   }
 
   /**
@@ -328,6 +346,9 @@ export class Record {
    * edit, and written it back.
    */
   received(item, merge, { replaced = [], mayBeSent = false } = {}) {
+    if (item.unreadable) return this.#receivedUnreadable(item)
+    if (this.unreadable) return this.with(READABLE).received(item, merge, { replaced, mayBeSent })
+
     const { values, expires: baseExpires, etag, tokens } = item
     const isRecovering = this.isRecovering || replaced.length > 0
     let remote = isRecovering ? this.#withoutLoss(values, replaced) : values
@@ -372,6 +393,9 @@ export class Record {
 
   /** Returns the value that the next write will add, as a list with at most one entry. */
   nextValues() {
+    if (this.unreadable) {
+      return this.#hasReadableSibling ? [] : [...this.own, ...this.local].slice(0, 1)
+    }
     return [...this.own, ...without(this.local, this.base)].slice(0, 1)
   }
 
@@ -385,6 +409,9 @@ export class Record {
     const values = this.nextValues()
     const expires = values.length ? this.expiryOf(values[0]) : null
     const write = { key: this.key, values, expires }
+    // The local values follow once the readable siblings have been merged.
+    if (this.#hasReadableSibling) return { ...write, token: this.#firstUnreadableToken }
+    if (this.unreadable) return { ...write, etag: this.unreadable.etag }
 
     const dropped = without(this.base, this.local)
     const kept = without(this.base, [...dropped, ...values])
@@ -394,6 +421,8 @@ export class Record {
 
   /** Returns the record after the server has applied `write`. */
   confirmed(write) {
+    if (this.#hasReadableSibling && write.token === this.#firstUnreadableToken) return this
+
     // After a write without an ETag, keep the old base. Only the item's next event shows what a
     // token has removed.
     const left = write.etag ? new Record() : this
@@ -412,8 +441,25 @@ export class Record {
       hasLostDeletion: false,
       wasTried: false,
       deferred: undefined,
+      ...READABLE,
       edits: this.edits.slice(-1),
     })
+  }
+
+  get #hasReadableSibling() {
+    return this.unreadable?.values.length > this.unreadable?.unreadable.length
+  }
+
+  get #firstUnreadableToken() {
+    const { values, tokens, unreadable } = this.unreadable
+    return tokens[values.indexOf(unreadable[0])]
+  }
+
+  /** A discard applies only to the values that were unreadable when the application asked for it. */
+  #receivedUnreadable(item) {
+    const discardsUnreadable = this.discardsUnreadable &&
+      !without(item.unreadable, this.unreadable.unreadable).length
+    return this.with({ unreadable: item, discardsUnreadable, deferred: undefined })
   }
 
   get #isSetToLast() {

@@ -6,6 +6,7 @@ import { Partition } from '../partition.js'
 import { callerOf } from '../prefix.js'
 import { closeIdleConnections } from '../transports/node.js'
 import { PrefixSyncer } from './directory.js'
+import { checkNotRing, keylessSyncer } from './encryption.js'
 import { forgetStore } from './history.js'
 import { Indexes } from './indexes.js'
 import { Items } from './items.js'
@@ -59,10 +60,7 @@ export class Replica {
 
     const { isPrefix, key } = this.scope
     this.#top = isPrefix ? disk : new PartitionDisk(disk, key)
-    const syncer = isPrefix
-      ? new PrefixSyncer(source, disk)
-      : new Syncer(source, this.#top, undefined)
-    this.#leadership = new Leadership(disk, syncer, () => {
+    this.#leadership = new Leadership(disk, this.#syncerOf(source), () => {
       this.#announce([])
       disk.condition.notify()
     })
@@ -73,6 +71,7 @@ export class Replica {
 
   /** @param {string} partitionKey */
   itemsOf(partitionKey) {
+    if (this.disk.state.keyRings) checkNotRing(partitionKey)
     const items = this.#items.get(partitionKey) ??
       new Items(new PartitionDisk(this.disk, partitionKey), {
         expiryTime: () => this.expiryTime(),
@@ -169,6 +168,17 @@ export class Replica {
     await Promise.allSettled(written.map(({ partitionKey, receipt }) => {
       return new Partition(this.#caller, partitionKey).delete(receipt, { signal })
     }))
+  }
+
+  /** @param {any} source */
+  #syncerOf(source) {
+    const { options: { encryption }, state } = this.disk
+    if (state.keyRings && !encryption) return keylessSyncer(source, this.#top)
+
+    const syncer = this.scope.isPrefix
+      ? new PrefixSyncer(source, this.disk)
+      : new Syncer(source, this.#top, undefined)
+    return encryption?.around(syncer) ?? syncer
   }
 
   async #states() {
@@ -295,7 +305,7 @@ function checkAccepted(refused) {
   if (!refused.length) return
   const { sortKey, error } = refused.find(({ error }) => error.code !== HELD_BACK.code) ??
     refused[0]
-  const problem = `the edits of ${refused.length} items were rejected or are held back`
+  const problem = `${refused.length} items were rejected or are held back`
   const example = `such as ${JSON.stringify(sortKey)} with ${error.code}: ${error.message}`
   throw new Conflict(`${problem} (see \`status.refused\`), ${example}`, { code: 'Unsent' })
 }

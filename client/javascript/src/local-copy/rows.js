@@ -65,7 +65,8 @@ export class Layout {
    */
   rowOf(partitionKey, record) {
     const { local, indexEntries, ...fields } = record
-    const isNeeded = record.isUnsent || local.length || record.forgotten.length || record.queued
+    const isNeeded = record.isUnsent || local.length || record.forgotten.length || record.queued ||
+      record.unreadable
     if (!isNeeded) return undefined
 
     /** @type {{ [field: string]: unknown }} */

@@ -1,11 +1,12 @@
 // Sends the local copy's edits, one batch at a time, and completes the pending calls of `sync`.
 
+import { OVERHEAD_BYTES } from '../encryption/cipher.js'
 import { PreconditionFailed } from '../errors.js'
 import { pause } from '../time.js'
 import * as batches from './batches.js'
 import { keysOf } from './batches.js'
-import { BATCH_DELAY_MS, BATCH_MAX, BROKEN_UPLOADS_MAX } from './limits.js'
-import { isLarge, Planner } from './planner.js'
+import { BATCH_DELAY_MS, BATCH_MAX, BROKEN_UPLOADS_MAX, RING_WAIT_MAX_MS } from './limits.js'
+import { Planner } from './planner.js'
 import { rewind } from './position.js'
 import { encodeReceipt, shortId } from './receipt.js'
 import { same, without } from './record.js'
@@ -42,7 +43,7 @@ export class Sender {
   #session
   #receiver
   #turns
-  #planner = new Planner()
+  #planner
   #hasNewCredentials = false
   #hasJustBrokenOff = false
   /**
@@ -54,6 +55,7 @@ export class Sender {
     this.#session = session
     this.#receiver = receiver
     this.#turns = session.turns
+    this.#planner = new Planner(session.disk.options.encryption ? OVERHEAD_BYTES : 0)
   }
 
   async run() {
@@ -107,13 +109,21 @@ export class Sender {
 
   async #send() {
     const session = this.#session
+    const { encryption } = session.disk.options
+    if (encryption) {
+      // A member may have been removed, or the server may have lost the newest key.
+      await encryption.readRing(session.signal)
+      await session.until((state) => this.#hasCaughtUp(state), RING_WAIT_MAX_MS)
+    }
+
     const prepared = await session.write((step) => this.#prepare(step), 'strict')
     // Nothing can be sent now, for example because another device has asked for a turn on the
     // items.
     if (!prepared) return pause(BATCH_DELAY_MS, session.signal)
 
     const { batch, writes } = prepared
-    await remote.writeBatch(session.partition, writes, session.signal).then(
+    const sent = await encryption?.sealed(session.partition.key, writes) ?? writes
+    await remote.writeBatch(session.partition, sent, session.signal).then(
       (stamp) => this.#confirmed(batch, keysOf(writes), stamp),
       (error) => this.#failed(batch, error),
     )
@@ -246,7 +256,9 @@ export class Sender {
       )
       const records = await step.records(keysOf(lost))
       if (this.#planner.unitsOf(records).length > 1) this.#planner.split(records)
-      else if (hasBrokenOffAlone && isLarge(records)) await this.#countBrokenUpload(step, lost)
+      else if (hasBrokenOffAlone && this.#planner.isLarge(records)) {
+        await this.#countBrokenUpload(step, lost)
+      }
     })
   }
 

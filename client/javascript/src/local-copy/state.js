@@ -12,6 +12,8 @@ import { ABSENT } from './record.js'
  * @property {string} identity A random id that distinguishes this local copy from one that is
  *   created under the same name after `erase`.
  * @property {boolean} [isErased]
+ * @property {string[]} [keyRings] The sealed key rings in base64. Is set if and only if the local
+ *   copy is encrypted.
  * @property {number} unsent The sum over all partitions.
  * @property {string[]} pending The keys of the partitions for which `isPending` is true.
  * @property {{ name: string, version: number, scanAfter?: string }[]} indexes While an index is

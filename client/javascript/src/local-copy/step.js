@@ -43,6 +43,24 @@ const NEEDS_MERGE = {
   message: 'this edit conflicts with a change in the store: open the copy with its `merge`',
 }
 
+const UNREADABLE = {
+  name: 'Conflict',
+  code: 'Unreadable',
+  message: "the server's value is not encrypted, is damaged, or needs a key that this device " +
+    'lacks: wait for the key, or call `discardUnreadable`',
+}
+
+/** Returns the sort keys of a partition's items that are reported as unreadable. */
+export function unreadableKeys({ refused }) {
+  return [...refused].filter(([, { code }]) => code === UNREADABLE.code).map(([key]) => key)
+}
+
+/** @param {import('./state.js').State} state */
+export function hasUnreadable({ refused }) {
+  for (const { code } of refused.values()) if (code === UNREADABLE.code) return true
+  return false
+}
+
 export class Step {
   /** The sort keys of the items whose values, expiry or `isUnsent` this step has changed. */
   changed = new Set()
@@ -112,9 +130,10 @@ export class Step {
     // The rest of a group may have been rejected only because of the item that now leaves the group.
     const code = old.group && !isUnsent && this.state.refused.get(key)?.code
     if (code && code !== HELD_BACK.code) this.retry([code])
-    const wasHeldBack = old.isInDoubt || old.deferred || old.isWaiting
+    const wasHeldBack = old.isInDoubt || old.deferred || old.isWaiting || old.isUnreadable
     if (hasNewValues || wasHeldBack || !isUnsent) this.forgetRefusal(key)
-    if (record.deferred) this.refuse(key, NEEDS_MERGE)
+    if (record.isUnreadable) this.refuse(key, UNREADABLE, isUnsent)
+    else if (record.deferred) this.refuse(key, NEEDS_MERGE)
     else if (record.isInDoubt) this.refuse(key, MAYBE_SENT)
     else if (isUnsent && record.isWaiting) this.refuse(key, { code: MOVING, to: move.to })
     if (sizeOf(record.base) < sizeOf(old.base)) this.retry(['QuotaExceeded'])
@@ -138,9 +157,9 @@ export class Step {
     return { instance, number }
   }
 
-  refuse(key, error) {
+  refuse(key, error, isUnsent = true) {
     this.state.refused.set(key, error)
-    this.state.blocked.add(key)
+    if (isUnsent) this.state.blocked.add(key)
     this.state.refusalChanges++
   }
 

@@ -10,6 +10,7 @@ import { Receiver } from './receiver.js'
 import { readReceipt } from './remote.js'
 import { LASTING_REFUSALS, PASSING_REFUSALS, Sender } from './sender.js'
 import { Session } from './session.js'
+import { hasUnreadable } from './step.js'
 
 export class Syncer {
   #partition
@@ -66,6 +67,7 @@ export class Syncer {
       new Sender(session, receiver).run(),
       retryRefused(session, PASSING_REFUSALS, REFUSAL_BACKOFF_MS.passing),
       retryRefused(session, LASTING_REFUSALS, REFUSAL_BACKOFF_MS.lasting),
+      this.#disk.options.encryption && retryUnreadable(session, receiver),
     ])
   }
 }
@@ -86,6 +88,16 @@ export async function runSessions(term, begin, serve) {
     // Another tab has started a session. Wait, because one of the two tabs is about to learn that
     // it is no longer the leader.
     await pause(BACKOFF_MS.base, term).catch(() => {})
+  }
+}
+
+/** Restarts the watch when new keys may open unreadable items, which it then tries again. */
+async function retryUnreadable(session, receiver) {
+  const { encryption } = session.disk.options
+  const hasNewKeys = () => encryption.keyCount !== session.triedKeyCount
+  for (;;) {
+    await session.until((state) => receiver.isReady && hasNewKeys() && hasUnreadable(state))
+    receiver.restart()
   }
 }
 
