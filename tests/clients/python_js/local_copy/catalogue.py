@@ -18,6 +18,9 @@ LANGUAGES = {"python": "Python", "javascript": "JavaScript"}
 PREFIX_MODULES = ("prefix_scenarios", "listing_scenarios", "index_scenarios", "move_scenarios")
 PREFIX_LANGUAGES: set[str] = {"javascript"}
 """The languages that implement what `PREFIX_MODULES` test. The trial `scenarios` skips the others."""
+ENCRYPTION_MODULES = ("encryption_scenarios", "dishonest_scenarios", "secrecy_scenarios")
+ENCRYPTION_LANGUAGES = {"javascript"}
+"""The languages that implement what `ENCRYPTION_MODULES` test. The trial `scenarios` skips the others."""
 REAL = "real"
 SIMULATED = "simulated"
 
@@ -89,7 +92,24 @@ def check() -> None:
             assert re.search(rf"{gap}: \S", listed[name]), f"{PAGE} must give `{name}` a reason, after `{gap}:`"
 
 
+def may_encrypt(function: Callable) -> bool:
+    """Returns whether a scenario can run on a store where all devices encrypt."""
+    return not function.__module__.endswith(ENCRYPTION_MODULES) and not hasattr(function, "plaintext_reason")
+
+
+def needs_plaintext(reason: str):
+    """Keeps a scenario from running on a store where all devices encrypt."""
+
+    def mark(function):
+        function.plaintext_reason = reason
+        return function
+
+    return mark
+
+
 def _implemented(scenario: Scenario) -> Scenario:
+    if scenario.function.__module__.endswith(ENCRYPTION_MODULES):
+        return scenario._replace(casts=[cast for cast in scenario.casts if {*cast} <= ENCRYPTION_LANGUAGES])
     if not scenario.function.__module__.endswith(PREFIX_MODULES):
         return scenario
     return scenario._replace(casts=[cast for cast in scenario.casts if {*cast} <= PREFIX_LANGUAGES])
@@ -111,7 +131,7 @@ def _add(function, casts: list[list[str]]):
     worlds = {REAL, SIMULATED}
     if ".simulation." in function.__module__:
         worlds = {SIMULATED}
-    elif function.__module__.endswith(".chromium_scenarios"):
+    elif function.__module__.endswith((".chromium_scenarios", ".secrecy_scenarios")):
         worlds = {REAL}
 
     assert function.__name__ not in _SCENARIOS, f"two scenarios have the name {function.__name__}"

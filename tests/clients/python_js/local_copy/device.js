@@ -1,6 +1,7 @@
 // A test application that uses JavaScript's `LocalCopy`. device.py is the Python equivalent.
 
 import { backUp, restore } from './backup.js'
+import { KeyRing } from './encryption.js'
 import { ChangeFeed, LocalCopy, mergeFields } from './local-copy.js'
 import * as k2v from './troupe-k2v.js'
 
@@ -23,6 +24,7 @@ let partition
 let lastError
 let asyncCounts
 let isPrefix
+let keyRing
 let keyCalls = 0
 let indexErrors = 0
 let lastEntry
@@ -114,13 +116,15 @@ function progressOf({ progress }) {
 }
 
 const application = {
-  async open(name, options, partitionKey, merging, user, { prefix, ...more } = {}) {
+  async open(name, options, partitionKey, merging, user, { prefix, secret, ring, ...more } = {}) {
     bucket = connect(name, options)
+    keyRing = secret && new KeyRing(bucket, ring, secret)
     bucketName = options.bucket
     const indexes = Object.entries(more.indexes ?? {}).map((each) => [each[0], indexOf(...each)])
     openOptions = {
       ...more,
       ...(more.include && { include: includeOf(more.include) }),
+      ...(keyRing && { encryption: keyRing }),
       user,
       storage,
       merge: merging === 'fields' ? mergeFields : merging && merge,
@@ -190,6 +194,16 @@ const application = {
   },
 
   feedAck: () => feed.acknowledge(feedChanges),
+
+  createRing: async (prefix) => (await KeyRing.create(bucket, prefix)).secret,
+
+  openRing: async (prefix, secret) => (await KeyRing.open(bucket, prefix, secret)).secret,
+
+  newSecret: () => KeyRing.newSecret(),
+
+  ring: (method, ...parameters) => keyRing[method](...parameters),
+
+  discardUnreadable: (key) => items.discardUnreadable(key),
 
   suspend: () => copy.suspend(),
 

@@ -5,7 +5,8 @@
 PACKAGE is the directory of the JavaScript client. Each TRIAL selects what to run: `scenarios` for all scenarios, the
 name of a scenario or of its module, SEED or SEED:STEPS for random_run.py, or prefix:SEED or prefix:SEED:STEPS for
 prefix_run.py. Adding `python` or `javascript` skips the scenarios that use only the other language, and gives
-prefix_run.py only such devices.
+prefix_run.py only such devices. With `encrypted`, the devices of all later trials encrypt. dishonest:SEED
+runs the server of dishonest_scenarios.py.
 """
 
 import os
@@ -18,11 +19,12 @@ import time
 import traceback
 import zlib
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 from .. import catalogue, prefix_run, random_run
 from ..store import User
-from . import audit, clock, python_device
+from . import audit, clock, dishonest_scenarios, encrypted, python_device
 from .browser_device import Browser, SimulatedBrowser
 from .model import Store
 from .network import LINKS, SimulatedLink
@@ -39,20 +41,25 @@ def main(package: str, *trials: str) -> None:
     with tempfile.TemporaryDirectory() as folder, ExitStack() as cleanup:
         browser = Browser(Path(package), Path(folder) / "browser")
         cleanup.callback(browser.close)
+        start = partial(run, browser, Path(folder))
         for trial in trials:
-            if trial[0].isdigit():
-                run(browser, Path(folder), random_run.play, ["python", "javascript", *map(int, trial.split(":"))])
+            if trial == "encrypted":
+                start = partial(start, is_encrypted=True)
+            elif trial.startswith("dishonest:"):
+                start(dishonest_scenarios.play, [max(languages), min(languages), int(trial.split(":")[1])])
+            elif trial[0].isdigit():
+                start(random_run.play, ["python", "javascript", *map(int, trial.split(":"))])
             elif trial.startswith("prefix:"):
                 kinds = [max(languages), min(languages)]
-                run(browser, Path(folder), prefix_run.play, [*kinds, *map(int, trial.split(":")[1:])])
+                start(prefix_run.play, [*kinds, *map(int, trial.split(":")[1:])])
             elif trial not in languages:
                 for scenario in catalogue.select(trial, catalogue.SIMULATED):
                     for kinds in scenario.casts:
                         if languages & {*kinds}:
-                            run(browser, Path(folder), scenario.function, kinds)
+                            start(scenario.function, kinds)
 
 
-def run(browser: Browser, folder: Path, trial, arguments: list) -> None:
+def run(browser: Browser, folder: Path, trial, arguments: list, is_encrypted: bool = False) -> None:
     def play() -> None:
         browser.start(seed)
         with user.cleanup:
@@ -60,7 +67,9 @@ def run(browser: Browser, folder: Path, trial, arguments: list) -> None:
         for link in LINKS.values():
             audit.check(link.record)
 
-    name = f"{trial.__name__} {arguments}"
+    if is_encrypted and not catalogue.may_encrypt(trial):
+        return
+    name = f"{trial.__name__} {arguments}" + (" encrypted" if is_encrypted else "")
     seed = zlib.crc32(name.encode())
     random.seed(seed)
     # Derive random names from the seed, because they determine the order of items and thus the whole run.
@@ -70,7 +79,8 @@ def run(browser: Browser, folder: Path, trial, arguments: list) -> None:
 
     # In the random run, a tab's steps take time, so that its tasks overtake each other.
     disk_ms = 2 if trial in (random_run.play, prefix_run.play) else 0
-    user = User(Store(), ExitStack(), SimulatedLink)
+    store = encrypted.Store(rotates=disk_ms > 0) if is_encrypted else Store()
+    user = User(store, ExitStack(), SimulatedLink)
     kinds = {
         "python": lambda user=user, **options: SimulatedPython(user, folder, "", options),
         "javascript": lambda user=user, **options: SimulatedBrowser(user, browser, disk_ms, options),
