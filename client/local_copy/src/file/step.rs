@@ -98,10 +98,7 @@ impl<'a> Step<'a> {
             self.outcome.states.push((key.to_owned(), state));
         }
 
-        while let Some(source) = self.released.pop() {
-            self.partition(&source.partition_key, |step| step.release(&source.sort_key))?;
-        }
-        Ok(result)
+        self.release_sources().map(|()| result)
     }
 
     /// Runs `action` on each partition of the file.
@@ -128,6 +125,13 @@ impl<'a> Step<'a> {
     pub(super) fn finish(mut self) -> (Header, Outcome) {
         self.header.item_changes += u64::from(!self.outcome.changed.is_empty());
         (self.header, self.outcome)
+    }
+
+    fn release_sources(&mut self) -> Result<()> {
+        for source in std::mem::take(&mut self.released) {
+            self.partition(&source.partition_key, |step| step.release(&source.sort_key))?;
+        }
+        Ok(())
     }
 
     fn load_partition(&mut self, key: &str) -> Result<(i64, PartitionState)> {
