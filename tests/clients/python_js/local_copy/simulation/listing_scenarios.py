@@ -200,3 +200,49 @@ def a_change_feed_delivers_only_changes_across_restarts_and_a_long_absence(user:
     backend.call("feedAck")
     start()
     assert read() == []
+
+
+@for_each_kind
+def a_change_feed_follows_a_rollback_and_writes_nothing_back(user: User, kind) -> None:
+    album, later = user.album("album"), user.album("later")
+    album.set_many({"changed": "old", "deleted": "old", "kept": "old"})
+    user.store.take_images()
+    album.set_many({"changed": "new", "deleted": None, "created": "new"})
+    later.set("created", "new")
+    backend = kind()
+    backend.call("close")
+    backend.call("openFeed", backend.name, {"bucket": "bucket", "endpoints": backend.link.endpoints}, user.prefix, None)
+    assert len(backend.call("feedRead", 10)) == 4
+    backend.call("feedAck")
+
+    user.store.roll_back()
+    gone_back = [[album.key, "changed", ["old"]], [album.key, "created", []], [album.key, "deleted", ["old"]]]
+    assert sorted(backend.call("feedRead", 10)) == [*gone_back, [later.key, "created", []]]
+    assert user.everything() == {album.key: dict.fromkeys(["changed", "deleted", "kept"], ["old"])}
+
+
+@for_each_kind
+def a_suspended_copy_is_silent_and_waking_it_ends_every_backoff(user: User, kind) -> None:
+    for options in ({}, {"prefix": user.prefix}):
+        device = kind(**options)
+        device.sync()
+        device.call("suspend")
+        time.sleep(1)
+        requests = device.link.requests
+        device.call("set", {"mine": f"{options}"})
+        time.sleep(40)
+        assert device.link.requests == requests and not device.link.open_watches()
+        assert not device.call("status")["live"]
+        device.call("resume")
+        wait_until("the edit is sent", lambda options=options: user.items().get("mine") == [f"{options}"])
+
+        for number, calls in enumerate([["networkChanged"], ["suspend", "resume"]] * 2):
+            device.link.set_up(False)
+            device.call("set", {"mine": f"{number}"})
+            time.sleep(40)
+            device.link.set_up(True)
+            for name in calls:
+                device.call(name)
+            time.sleep(0.5)
+            assert user.items()["mine"] == [f"{number}"], calls
+        device.call("close")
