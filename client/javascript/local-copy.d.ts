@@ -487,7 +487,7 @@ export class ChangeFeed {
   /** Opens the feed, and creates it if needed. Feeds with different `name`s are independent. */
   static open(
     prefix: Prefix,
-    options: { name: string } & Pick<PrefixCopyOptions, 'storage' | 'include'>,
+    options: { name: string } & Pick<PrefixCopyOptions, 'storage' | 'include' | 'encryption'>,
   ): Promise<ChangeFeed>
   readonly status: SyncStatus
   /**

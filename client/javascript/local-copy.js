@@ -17,11 +17,10 @@
 //   network, own-watch, shared-stream    the connections that receive these changes
 
 import { checkCount, checked } from './src/arguments.js'
-import { KeyRing } from './src/encryption/key-ring.js'
 import { InvalidRequest } from './src/errors.js'
 import { Copy, PrefixCopy } from './src/local-copy/copy.js'
 import { Disk } from './src/local-copy/disk.js'
-import { checkNotRing, Encryption } from './src/local-copy/encryption.js'
+import { checkNotRing, encryptionFor } from './src/local-copy/encryption.js'
 import { definitionsOf } from './src/local-copy/indexes.js'
 import { RECEIPT_UNUSED_MIN_SECONDS } from './src/local-copy/limits.js'
 import { nameOf } from './src/local-copy/names.js'
@@ -45,9 +44,7 @@ export class LocalCopy extends Copy {
     const names = ['merge', 'indexes', 'newestFirst', 'encryption']
     if (scope.isPrefix) names.push('include')
     const { user, storage, ...rest } = checkedWithUser('LocalCopy.open', options, names)
-    const encryption = 'encryption' in rest
-      ? new Encryption(KeyRing.keysOf(rest.encryption))
-      : undefined
+    const encryption = encryptionFor(rest)
     const settings = { ...rest, scope, indexes: definitionsOf(rest.indexes), encryption }
     if (encryption && !scope.isPrefix) checkNotRing(scope.key)
 

@@ -2,6 +2,7 @@
 // saves the ring in the header, and reads the server's ring. See client/encryption.md.
 
 import { fromBase64, toBase64 } from '../encoding.js'
+import { KeyRing } from '../encryption/key-ring.js'
 import { RING_PARTITION } from '../encryption/keys.js'
 import { update } from '../encryption/update.js'
 import { Denied, InvalidRequest } from '../errors.js'
@@ -31,6 +32,15 @@ import { hasUnreadable } from './step.js'
  * @property {() => Promise<boolean>} canRead
  * @property {(term: AbortSignal, publish: Publish) => Promise<unknown>} run
  */
+
+/**
+ * Returns the `Encryption` for the options of `open`, if they ask for it.
+ *
+ * @param {{ encryption?: unknown }} options
+ */
+export function encryptionFor(options) {
+  return 'encryption' in options ? new Encryption(KeyRing.keysOf(options.encryption)) : undefined
+}
 
 export class Encryption {
   #keys

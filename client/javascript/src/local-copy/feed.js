@@ -6,6 +6,7 @@ import { InvalidRequest } from '../errors.js'
 import { callerOf, Prefix } from '../prefix.js'
 import { Content } from '../values.js'
 import { Disk } from './disk.js'
+import { encryptionFor } from './encryption.js'
 import { KeyRange } from './key-range.js'
 import { FEED_PAGE_ITEMS } from './limits.js'
 import { feedNameOf } from './names.js'
@@ -26,14 +27,16 @@ export class ChangeFeed {
       const rule = 'ChangeFeed.open takes the result of `bucket.prefix(key)`'
       throw new InvalidRequest(`${rule}, not ${describe(prefix)}`)
     }
-    const names = ['name', 'storage', 'include']
-    const { name, include, storage = browserStorage() } = checked('ChangeFeed.open', options, names)
+    const names = ['name', 'storage', 'include', 'encryption']
+    const given = checked('ChangeFeed.open', options, names)
+    const { name, include, storage = browserStorage() } = given
     if (!name) throw new InvalidRequest('ChangeFeed.open needs a `name`, under which it is stored')
 
     const disk = await Disk.open(storage, feedNameOf(name, callerOf(prefix).bucket, prefix.key), {
       scope: { key: prefix.key, isPrefix: true },
       indexes: new Map(),
       include,
+      encryption: encryptionFor(given),
       isFeed: true,
     })
     return new ChangeFeed(new Replica(prefix, disk))

@@ -182,6 +182,7 @@ const application = {
 
   async openFeed(name, options, prefix, suffixes) {
     const settings = { name: 'search', storage, include: includeOf(suffixes) }
+    if (keyRing) settings.encryption = keyRing
     feed = await ChangeFeed.open(connect(name, options).prefix(prefix), settings)
   },
 
