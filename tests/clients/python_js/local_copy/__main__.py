@@ -4,7 +4,7 @@
 
 PACKAGE is the directory of the JavaScript client. Each TRIAL selects what to run: SEED or SEED:STEPS for random_run.py,
 prefix:SEED or prefix:SEED:STEPS for prefix_run.py, the name of a scenario or of its module, `scenarios` for all
-scenarios, `sample` for the scenarios that CI runs, or `benchmark` or `benchmark:ITEMS` for benchmark.py. A seed
+scenarios, `sample` for the scenarios that CI runs, or `benchmark` or `benchmark:ITEMS` for benchmark.py, and likewise `encryption_benchmark`. A seed
 determines the steps, but which request gets a fault also depends on timing.
 """
 
@@ -19,9 +19,11 @@ from pathlib import Path
 
 from playwright.sync_api import sync_playwright
 
-from . import benchmark, catalogue, prefix_run, random_run
+from . import benchmark, catalogue, encryption_benchmark, prefix_run, random_run
 from .devices import BrowserDevice, PythonDevice, serve_page
 from .store import ProxyLink, Store, User
+
+BENCHMARKS = {"benchmark": benchmark, "encryption_benchmark": encryption_benchmark}
 
 
 def main(troupe: str, package: str, nodes: str, *trials: str) -> None:
@@ -53,8 +55,8 @@ def main(troupe: str, package: str, nodes: str, *trials: str) -> None:
             if trial.startswith("prefix:"):
                 run("prefix_run", prefix_run.play, "python", "javascript", *map(int, trial.split(":")[1:]))
                 continue
-            if trial.startswith("benchmark"):
-                measure = partial(benchmark.measure, playwright.chromium, page_url)
+            if module := BENCHMARKS.get(trial.partition(":")[0]):
+                measure = partial(module.measure, playwright.chromium, page_url)
                 run("benchmark", measure, *map(int, trial.split(":")[1:]))
                 continue
             for scenario in catalogue.select(trial, catalogue.REAL):
