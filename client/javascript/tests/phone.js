@@ -2,7 +2,7 @@
 //
 //     node phone.js FILE PREFIX GAP...
 //
-// It syncs a local copy, survives an outage, and prints the result or the error as JSON.
+// It syncs an encrypted local copy, survives an outage, and prints the result or the error as JSON.
 
 import { webcrypto } from 'node:crypto'
 import process from 'node:process'
@@ -44,23 +44,32 @@ Object.defineProperty(navigator, 'product', { value: 'ReactNative' })
 delete process.getBuiltinModule
 
 const { Bucket, setCrypto } = await import('troupe-k2v')
+const { KeyRing } = await import('troupe-k2v/encryption')
 const { LocalCopy } = await import('troupe-k2v/local-copy')
 const { expoStorage } = await import('troupe-k2v/sqlite')
+
+const aesGcm = (method) => async (parameters, bytes, data) => {
+  const key = await webcrypto.subtle.importKey('raw', bytes, 'AES-GCM', false, [method])
+  return await webcrypto.subtle[method]({ ...parameters, name: 'AES-GCM' }, key, data)
+}
 
 async function run() {
   if (gaps.includes('suppliedCrypto')) {
     setCrypto({
       digest: (algorithm, data) => webcrypto.subtle.digest(algorithm, data),
       getRandomValues: (bytes) => webcrypto.getRandomValues(bytes),
+      encrypt: aesGcm('encrypt'),
+      decrypt: aesGcm('decrypt'),
     })
   }
   const kv = Bucket.fromEnv()
   const partition = kv.partition(`${prefix}list`)
-  await partition.set('theirs', 'tea')
+  const encryption = await KeyRing.create(kv, prefix)
+  await partition.set('theirs', await encryption.seal(partition.key, 'theirs', 'tea'))
   await partition.get('theirs')
 
   const storage = expoStorage(SQLite, file)
-  const copy = await LocalCopy.open(kv.prefix(prefix), { user: 'ann', storage })
+  const copy = await LocalCopy.open(kv.prefix(prefix), { user: 'ann', storage, encryption })
   try {
     await copy.sync()
     isOffline = true
@@ -75,7 +84,12 @@ async function run() {
     copy.networkChanged()
     await copy.sync()
     const received = (await copy.partition(partition.key).get('theirs')).text()
-    return { offline, received, sent: (await partition.get('mine')).text() }
+    const sent = await encryption.unseal(
+      partition.key,
+      'mine',
+      (await partition.get('mine')).value(),
+    )
+    return { offline, received, sent: new TextDecoder().decode(sent) }
   } finally {
     copy.close()
   }

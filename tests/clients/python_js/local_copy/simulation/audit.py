@@ -33,7 +33,11 @@ def is_batch(exchange: Exchange) -> bool:
 
 
 def is_receipt_read(exchange: Exchange) -> bool:
-    return "transact" in exchange.query and "get" in exchange.body["ops"][0]
+    return "transact" in exchange.query and "get" in exchange.body["ops"][0] and not is_for_ring(exchange)
+
+
+def is_for_ring(exchange: Exchange) -> bool:
+    return exchange.partition_key.endswith("~keys")
 
 
 def receipt_in(batch: Exchange) -> dict:

@@ -22,8 +22,9 @@ class Partition(model.Partition):
             return entry
         values = [value and self.bucket.unseal(self.key, key, value) for value in entry["v"]]
         # A server without encryption shows equal values once.
-        expiries = dict(zip(values, entry.get("expires", [None] * len(values)), strict=True))
-        return {**entry, "v": [*expiries], "expires": [*expiries.values()]}
+        places = {value: at for at, value in enumerate(values)}
+        lists = {name: [entry[name][at] for at in places.values()] for name in ("expires", "cts") if name in entry}
+        return {**entry, **lists, "v": [*places]}
 
     def encoded(self, key: str, value) -> str | None:
         plain = super().encoded(key, value)

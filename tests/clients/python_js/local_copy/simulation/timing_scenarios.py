@@ -777,10 +777,11 @@ def a_distant_device_asks_for_a_longer_turn_and_for_sixteen_items_at_most(user: 
     set_when_calm(device, {f"item{number}": "mine" for number in range(20)})
     device.link.any_fault = overtake
     device.link.delay = 1
-    # A round is a batch, a watch, and the read of the receipt before the merge.
-    time.sleep(8)
+    # A round is a batch, a watch, and the read of the receipt before the merge. Encryption adds a read of the ring.
+    round_seconds = 4 if "secret" in device.options else 3
+    time.sleep(2 * round_seconds + 2)
     [receipt] = [receipt_in(batch) for batch in batches_of(device) if not keys_in(batch)]
-    assert len(receipt["wants"]) == 16 and 12_000 <= receipt["waitMs"] < 12_500
+    assert len(receipt["wants"]) == 16 and 0 <= receipt["waitMs"] - 4000 * round_seconds < 500
 
 
 @for_each_kind
