@@ -256,3 +256,84 @@ impl Agenda {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn held(tag: &str) -> Held {
+        Held {
+            tag: Some(tag.to_owned()),
+            has_cursor: true,
+        }
+    }
+
+    /// Lists the partition `p` with a new tag, and lets it catch up. `disturb` is called before each step, with its number.
+    fn tags_after(disturb: impl Fn(&mut Agenda, u32)) -> Vec<(String, String)> {
+        let mut agenda = Agenda::default();
+        let listing = agenda.now();
+        agenda.begin_listing(BTreeMap::new());
+        disturb(&mut agenda, 0);
+        agenda.hear("p", Some("tag".to_owned()));
+        assert_eq!(agenda.become_ready(listing), []);
+        disturb(&mut agenda, 1);
+        let watch = agenda.now();
+        agenda.note_catch_up("p", watch);
+        disturb(&mut agenda, 2);
+        let barrier = agenda.now();
+        disturb(&mut agenda, 3);
+        agenda.become_ready(barrier)
+    }
+
+    #[test]
+    fn a_tag_is_stored_only_if_nothing_has_touched_its_partition_up_to_the_barrier() {
+        assert_eq!(tags_after(|_, _| {}), [("p".to_owned(), "tag".to_owned())]);
+        let disturbances: [(fn(&mut Agenda), u32); 4] = [
+            (|agenda| agenda.hear("p", None), 0),
+            (|agenda| agenda.note_batch("p"), 0),
+            (|agenda| agenda.begin_listing(BTreeMap::new()), 1),
+            (|agenda| agenda.note_answer("p", Moment::default(), true), 2),
+        ];
+        for (disturb, first_step) in disturbances {
+            for step in first_step..4 {
+                assert_eq!(
+                    tags_after(|agenda, now| if now == step {
+                        disturb(agenda)
+                    }),
+                    [],
+                    "step {step}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_watch_covers_only_the_changes_from_before_it_was_opened() {
+        let mut agenda = Agenda::default();
+        agenda.hear("p", None);
+        let opened = agenda.now();
+        agenda.hear("p", None);
+        agenda.note_catch_up("p", opened);
+        let now = agenda.now();
+        assert!(agenda.has_caught_up(opened) && !agenda.has_caught_up(now));
+    }
+
+    #[test]
+    fn a_new_partition_waits_until_a_cursor_has_confirmed_the_store() {
+        let mut agenda = Agenda::default();
+        let earlier = agenda.now();
+        agenda.begin_listing(BTreeMap::from([("old".to_owned(), held(UNLISTED))]));
+        agenda.hear("new", Some("tag".to_owned()));
+        agenda.become_ready(earlier);
+        assert_eq!(
+            agenda.woken_after("", true).collect::<Vec<_>>(),
+            ["old", "new"]
+        );
+
+        agenda.note_answer("old", earlier, false);
+        assert!(agenda.may_sync("old") && !agenda.may_sync("new"));
+        let opened = agenda.now();
+        agenda.note_answer("old", opened, false);
+        assert!(agenda.may_sync("new"));
+    }
+}

@@ -171,3 +171,53 @@ impl From<String> for KeyPart {
         Self::Text(text)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    fn key_of(case: &Value) -> IndexKey {
+        let part = |part: &Value| match part {
+            Value::Null => KeyPart::Null,
+            Value::Bool(value) => KeyPart::Bool(*value),
+            Value::Number(number) => KeyPart::Number(number.as_f64().unwrap()),
+            Value::String(text) => KeyPart::Text(text.clone()),
+            special => KeyPart::Number(special["number"].as_str().unwrap().parse().unwrap()),
+        };
+        IndexKey(case.as_array().unwrap().iter().map(part).collect())
+    }
+
+    #[test]
+    fn keys_and_entries_have_the_bytes_of_the_shared_vectors() {
+        let vectors: Value =
+            serde_json::from_str(include_str!("../../../../tests/vectors/index-keys.json"))
+                .unwrap();
+        let cases = |name: &str| vectors[name].as_array().unwrap();
+
+        for case in cases("keys").iter().chain(cases("aliases")) {
+            let key = key_of(&case["key"]);
+            assert_eq!(hex::encode(key.encode().unwrap()), case["hex"], "{key:?}");
+            assert_eq!(
+                IndexKey::of_entry(&key.entry(&ItemKey::new("p", "s")).unwrap()),
+                Some(key)
+            );
+        }
+        for case in cases("entries") {
+            let item = ItemKey::new(
+                case["partitionKey"].as_str().unwrap(),
+                case["sortKey"].as_str().unwrap(),
+            );
+            assert_eq!(
+                hex::encode(key_of(&case["key"]).entry(&item).unwrap()),
+                case["hex"]
+            );
+        }
+        assert!(
+            cases("refused")
+                .iter()
+                .all(|key| key_of(key).encode().is_err())
+        );
+    }
+}

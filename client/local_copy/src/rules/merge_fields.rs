@@ -83,3 +83,36 @@ fn normalize(value: &mut Value) -> Option<()> {
         Value::Null | Value::Bool(_) | Value::String(_) => Some(()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merges_give_the_text_of_the_shared_vectors() {
+        let vectors: Value =
+            serde_json::from_str(include_str!("../../../../tests/vectors/merge-fields.json"))
+                .unwrap();
+        for case in vectors["cases"].as_array().unwrap() {
+            let [base, local, remote, expected] = ["base", "local", "remote", "merged"]
+                .map(|side| case[side].as_str().map(|text| Bytes::from(text.to_owned())));
+            let known = base.as_ref().map_or(Base::Absent, Base::Value);
+            let merged = merge_fields(&Conflict {
+                key: &crate::ItemKey::new("p", "s"),
+                base: if case["isBaseUnknown"] == true {
+                    Base::Unknown
+                } else {
+                    known
+                },
+                local: local.as_ref(),
+                remote: remote.as_ref(),
+            });
+            assert_eq!(
+                merged.map_err(|error| error.is::<KeepBoth>()),
+                expected.map(Some).ok_or(true),
+                "{}",
+                case["name"]
+            );
+        }
+    }
+}

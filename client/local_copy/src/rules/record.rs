@@ -945,3 +945,96 @@ impl Record {
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const EDITING: Editing = Editing {
+        now: 0.0,
+        has_merge: false,
+    };
+
+    fn edit() -> Edit {
+        Edit {
+            instance: "one".to_owned(),
+            number: 1,
+            values: None,
+        }
+    }
+
+    fn values(most: usize) -> impl Strategy<Value = Values> {
+        let texts = proptest::collection::vec("[a-d]", 0..=most);
+        texts.prop_map(|texts| {
+            union(&[&texts
+                .into_iter()
+                .map(|text| Value(text.into()))
+                .collect::<Values>()])
+        })
+    }
+
+    /// The token of each value is its base64 text.
+    fn on_server(values: &[Value]) -> RemoteItem {
+        let sibling = |value: &Value| Sibling {
+            value: value.clone(),
+            expires: None,
+            token: Some(value.to_base64()),
+        };
+        RemoteItem::new(values.iter().map(sibling).collect(), format!("{values:?}"))
+    }
+
+    /// Sends the record's writes to a server that has `stored`, and returns the values with which both end.
+    fn synced(mut record: Record, mut stored: Values) -> Values {
+        for _ in 0..10 {
+            if !record.differs() {
+                assert_eq!(record.local, stored);
+                return stored;
+            }
+            let write = record.next_write().unwrap();
+            assert!(
+                write
+                    .etag
+                    .as_ref()
+                    .is_none_or(|etag| *etag == on_server(&stored).etag)
+            );
+            stored.retain(|value| write.etag.is_none() && write.token != Some(value.to_base64()));
+            stored = union(&[&stored, &write.values]);
+            record = record.confirmed(&write).received(&on_server(&stored), None);
+        }
+        panic!("the record never stops writing");
+    }
+
+    proptest! {
+        #[test]
+        fn an_edit_replaces_exactly_the_values_that_its_user_has_seen(base in values(3), own in values(1), remote in values(3)) {
+            let seen = Record::absent("key").received(&on_server(&base), None);
+            let record = seen.edited(&own, None, &edit(), EDITING).received(&on_server(&remote), None);
+            prop_assert_eq!(synced(record, remote.clone()), union(&[&without(&remote, &base), &own]));
+        }
+
+        #[test]
+        fn a_value_that_the_server_has_lost_is_written_back_beside_any_new_value(lost in values(2), remote in values(2)) {
+            let forgetful = Record::absent("key").received(&on_server(&lost), None).without_base();
+            let record = forgetful.received(&on_server(&remote), None);
+            prop_assert_eq!(synced(record, remote.clone()), union(&[&lost, &remote]));
+        }
+
+        #[test]
+        fn concurrent_increments_add_up_with_a_merge_now_or_later(ours in 1..3_u8, theirs in 3..5_u8, is_late: bool) {
+            let number = |number: u8| vec![Value(vec![number].into())];
+            let add = |base: Option<&[Value]>, one: &[Value], other: &[Value]| Some(number(one[0].0[0] + other[0].0[0] - base?[0].0[0]));
+
+            let seen = Record::absent("key").received(&on_server(&number(100)), None);
+            let mut record = seen.edited(&number(100 + ours), None, &edit(), EDITING);
+            let mut remote = number(100 + theirs);
+            if is_late {
+                record = record.received(&on_server(&remote), None);
+                remote = record.local.clone();
+                record = record.confirmed(&record.next_write().unwrap());
+            }
+            prop_assert_eq!(record.received(&on_server(&remote), Some(&add)).local, number(100 + ours + theirs));
+        }
+    }
+}

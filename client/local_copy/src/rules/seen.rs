@@ -183,3 +183,64 @@ impl Spans {
         self.0 = std::iter::from_fn(next_pair).collect();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+    use crate::rules::value::Value;
+
+    #[test]
+    fn forgetting_never_makes_a_read_look_newer_than_it_was() {
+        let mut random = StdRng::seed_from_u64(1);
+        let mut seen = Seen::default();
+        let mut last_reads = BTreeMap::new();
+        let keys = 4 * limits::SEEN_SPANS_MAX;
+
+        for change in 1..3 * limits::SEEN_SPANS_MAX as u64 {
+            let place = (
+                ["p", "p/q"][random.random_range(0..2)],
+                random.random_range(0..keys).to_string(),
+            );
+            let read = Read {
+                values: Some(vec![Value(change.to_string().into())]),
+                expires: vec![None],
+                revision: Revision::at(change),
+            };
+            seen.note_read(place.0, &place.1, read.clone());
+            last_reads.insert(place, read);
+        }
+
+        assert!(
+            seen.recent.len() <= limits::SEEN_ITEMS_MAX
+                && seen.spans.0.len() <= limits::SEEN_SPANS_MAX
+        );
+        for ((partition_key, sort_key), actual) in last_reads {
+            let known = seen.last_read(partition_key, &sort_key).unwrap();
+            assert!(
+                known == actual || (known.values.is_none() && known.revision <= actual.revision),
+                "{known:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_listing_shows_the_absence_of_items_only_in_its_own_partition() {
+        let mut seen = Seen::default();
+        seen.note_listing("p", &KeyRange::default(), Revision::at(1));
+        assert_eq!(
+            seen.last_read("p", "\u{10ffff}").unwrap().values,
+            Some(Vec::new())
+        );
+        assert_eq!(
+            [
+                seen.last_read("o", "a"),
+                seen.last_read("pa", "a"),
+                seen.last_read("q", "a")
+            ],
+            [None, None, None]
+        );
+    }
+}

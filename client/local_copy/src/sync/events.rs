@@ -253,3 +253,46 @@ pub(super) fn garbled(kind: ErrorKind, cause: impl std::fmt::Display) -> Error {
         format!("the response is not a valid Troupe response: {cause}"),
     )
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const STREAM: &str = ": keep-alive\n\nevent: reset\r\nid:\r\ndata: {\"pk\": null, \"reason\": \"later\"}\r\n\r\n\
+        event: item\ndata: {\"pk\": \"p\", \"sk\": \"a\", \"v\": [\"Yg==\", null, \"YQ==\"],\n\
+        data: \"expires\": [7, null, null], \"cts\": [\"b\", \"-\", \"a\"], \"etag\": \"e\"}\n\n\
+        id: 1\n\nid: 1\n\nevent: unknown\ndata: x\n\nevent: ready\nid: 2\ndata: {}\n\nevent: item\ndata: {";
+
+    fn describe(event: Event) -> String {
+        let kind = match event.kind {
+            EventKind::Item { item, .. } => format!("{:?} {:?}", item.tokens, item.expires),
+            EventKind::Reset(reset) => format!("loss: {}", reset.is_loss()),
+            EventKind::Moved => "moved".to_owned(),
+            EventKind::Ready => "ready".to_owned(),
+            EventKind::Prune(_) | EventKind::Partition(_) => "unexpected".to_owned(),
+        };
+        format!("{} {kind}", event.id.as_deref().unwrap_or("-"))
+    }
+
+    proptest! {
+        #[test]
+        fn the_events_do_not_depend_on_the_chunks(size in 1..STREAM.len()) {
+            let mut parser = Parser::new(Some("0"));
+            let mut events = Vec::new();
+            for chunk in STREAM.as_bytes().chunks(size) {
+                parser.feed(chunk);
+                events.extend(std::iter::from_fn(|| parser.next_event().unwrap()).map(describe));
+            }
+            prop_assert_eq!(events, ["- loss: true", "- [\"a\", \"b\"] [None, Some(7.0)]", "1 moved", "2 ready"]);
+        }
+    }
+
+    #[test]
+    fn a_malformed_event_is_an_outage_and_is_not_skipped() {
+        let mut parser = Parser::new(None);
+        parser.feed(b"event: item\ndata: {\"sk\": \"a\", \"v\": [\"!\"], \"etag\": \"e\"}\n\n");
+        assert!(parser.next_event().is_err_and(|error| error.is_outage()));
+    }
+}
