@@ -93,6 +93,8 @@ pub mod code {
     pub const RESPONSE_TOO_LARGE: &str = "ResponseTooLarge";
     /// SQLite or the operating system has failed for another reason than a full disk.
     pub const STORAGE_UNAVAILABLE: &str = "StorageUnavailable";
+    /// A call of `sync` has reached its timeout.
+    pub const TIMEOUT: &str = "Timeout";
     /// The item has as many siblings as the server allows.
     pub const TOO_MANY_CONCURRENT_VALUES: &str = "TooManyConcurrentValues";
     /// Requests with this large item break off while other requests succeed.

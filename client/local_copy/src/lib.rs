@@ -5,6 +5,7 @@
 //!
 //! | module | what it does |
 //! |---|---|
+//! | `client` | `LocalCopy`, the API for Rust applications, and its driver. |
 //! | [`engine`] | The contract with a driver, which supplies threads, the network and the time. |
 //! | `sync` | The engine's tasks, as async functions. |
 //! | `handle` | The application's calls. |
@@ -12,6 +13,8 @@
 //! | [`encryption`] | Key rings, and the format of encrypted values. |
 //! | `rules` | The rules without any I/O. |
 
+#[cfg(feature = "client")]
+mod client;
 pub mod encryption;
 pub mod engine;
 mod error;
@@ -25,6 +28,11 @@ mod status;
 mod sync;
 
 pub use bytes::Bytes;
+#[cfg(feature = "client")]
+pub use client::{
+    CHANGED_KEYS_MAX, Change, ChangeFeed, Changes, KeyRing, LocalCopy, LocalIndex, LocalPartition,
+    remove_receipts,
+};
 pub use error::{Error, ErrorKind, Result, code};
 pub use file::stored::{StoredCopy, erase_all, list_all, remove_erased};
 pub use item::{Basis, Edit, IndexEntry, IndexPosition, Item, ItemKey, QueuedChange, Range};
@@ -36,3 +44,8 @@ pub use rules::index_key::{IndexKey, KeyPart};
 pub use rules::merge_fields::{KeepBoth, merge_fields};
 pub use rules::receipt::{RECEIPT_PREFIX, receipt_time};
 pub use status::{Progress, Status};
+
+/// Compiles the examples in this package's README.
+#[cfg(all(doctest, feature = "client"))]
+#[doc = include_str!("../README.md")]
+struct Guide;

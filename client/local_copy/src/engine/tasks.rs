@@ -2,29 +2,33 @@
 
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::task::Poll;
 
 /// A future on the heap.
 pub(crate) type Task<'a, T = ()> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Returns the result of the future that ends first, and cancels the other. `first` is always polled first.
-pub(crate) async fn race<T>(first: impl Future<Output = T>, second: impl Future<Output = T>) -> T {
-    let mut first = pin!(first);
-    let mut second = pin!(second);
-    poll_fn(|context| match first.as_mut().poll(context) {
+pub(crate) fn race<T>(
+    first: impl Future<Output = T>,
+    second: impl Future<Output = T>,
+) -> impl Future<Output = T> {
+    // An `async fn` would store each argument twice, so nested calls would overflow the stack.
+    let mut first = Box::pin(first);
+    let mut second = Box::pin(second);
+    poll_fn(move |context| match first.as_mut().poll(context) {
         Poll::Pending => second.as_mut().poll(context),
         ready @ Poll::Ready(_) => ready,
     })
-    .await
 }
 
 /// Returns the result of `main`, and runs the endless task `background` until then.
-pub(crate) async fn beside<T>(
+pub(crate) fn beside<T>(
     main: impl Future<Output = T>,
     background: impl Future<Output = Infallible>,
-) -> T {
-    race(main, async { match background.await {} }).await
+) -> impl Future<Output = T> {
+    let background = Box::pin(background);
+    race(main, async { match background.await {} })
 }
 
 /// Runs all `tasks` to their ends.

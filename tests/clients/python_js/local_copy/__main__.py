@@ -19,7 +19,7 @@ from pathlib import Path
 
 from playwright.sync_api import sync_playwright
 
-from . import benchmark, catalogue, encryption_benchmark, prefix_run, random_run
+from . import benchmark, catalogue, encryption_benchmark, prefix_run, random_run, rust_device
 from .devices import BrowserDevice, PythonDevice, serve_page
 from .store import ProxyLink, Store, User
 
@@ -32,13 +32,14 @@ def main(troupe: str, package: str, nodes: str, *trials: str) -> None:
         store = Store(troupe, Path(folder), cleanup, int(nodes))
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"))
         page_url = serve_page(Path(package))
+        process_device = rust_device.RustDevice if rust_device.PROGRAM else PythonDevice
 
         def run(name: str, trial, *arguments) -> None:
             began = time.monotonic()
             with ExitStack() as devices:
                 user = User(store, devices, ProxyLink)
                 kinds = {
-                    "python": lambda **options: PythonDevice(user, Path(folder), page_url, options),
+                    "python": lambda **options: process_device(user, Path(folder), page_url, options),
                     "javascript": lambda **options: BrowserDevice(user, browser, page_url, options),
                 }
                 try:
@@ -61,7 +62,8 @@ def main(troupe: str, package: str, nodes: str, *trials: str) -> None:
                 continue
             for scenario in catalogue.select(trial, catalogue.REAL):
                 for kinds in scenario.casts:
-                    run(scenario.function.__name__, scenario.function, *kinds)
+                    if not rust_device.is_skipped(scenario.function.__name__, kinds):
+                        run(scenario.function.__name__, scenario.function, *kinds)
 
 
 main(*sys.argv[1:])
