@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use super::record::{Edit, Record, RemoteItem};
+use super::record::{Edit, Record, RemoteItem, is_default};
 use super::value::Value;
 use crate::limits;
 
@@ -53,8 +53,8 @@ struct Wire {
     of: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     wants: Vec<String>,
-    #[serde(default, rename = "waitMs", skip_serializing_if = "Option::is_none")]
-    wait_ms: Option<i64>,
+    #[serde(default, rename = "waitMs", skip_serializing_if = "is_default")]
+    wait_ms: i64,
 }
 
 impl Receipt {
@@ -76,7 +76,7 @@ impl Receipt {
             left: self.left.clone(),
             of: self.cancels.clone(),
             wants: self.wants.clone(),
-            wait_ms: (!self.wants.is_empty()).then_some(self.wait_ms),
+            wait_ms: self.wait_ms,
         };
         let mut bytes = serde_json::to_vec(&wire).expect("a receipt has only strings and integers");
         bytes.resize(
@@ -184,7 +184,7 @@ impl Receipt {
             instances: Instances(wire.instances),
             left: wire.left,
             wants: wire.wants,
-            wait_ms: wire.wait_ms.unwrap_or(0),
+            wait_ms: wire.wait_ms,
             cancels: wire.of,
         })
     }
