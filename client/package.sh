@@ -3,6 +3,8 @@
 # troupe-k2v-VERSION.crate.
 #
 #   client/package.sh FOLDER [python] [javascript] [rust]    by default all three; they need pip, npm and cargo
+#
+# That wheel lacks `LocalCopy`. For a wheel with it, set TROUPE_K2V_NATIVE as client/python/hatch_build.py describes.
 set -euo pipefail
 mkdir -p "$1"
 out=$(realpath "$1")
@@ -16,6 +18,9 @@ trap 'rm -rf "$scratch"' EXIT
 cp -r python javascript "$scratch"
 cp rust/LICENSE "$scratch/python"
 cp rust/LICENSE "$scratch/javascript"
+export TROUPE_K2V_NATIVE=${TROUPE_K2V_NATIVE:-none}
+# The native module contains other projects' libraries, whose licences deploy/release.sh has collected.
+[ "$TROUPE_K2V_NATIVE" = none ] || [ ! -e "$out/NOTICES.txt" ] || cp "$out/NOTICES.txt" "$scratch/python"
 
 for language; do
     case $language in

@@ -2,7 +2,7 @@
 # Builds the files of a release in target/artefacts, without publishing them. docs/how-to/install.md lists the files.
 #
 #   deploy/release.sh             runs `binaries`, then `packages`
-#   deploy/release.sh binaries    compiles both binaries into target/staging/amd64 or arm64
+#   deploy/release.sh binaries    compiles both binaries and the Python module into target/staging/amd64 or arm64
 #   deploy/release.sh packages    builds all release files from the staged binaries, without compiling
 #   deploy/release.sh STEP...     runs single steps of `packages` again, such as `debs checksums`
 #
@@ -48,7 +48,7 @@ main() {
 binaries() {
     local arch commit compiled gcc
     commit=$(current_commit)
-    rm -rf "$staging"/{amd64,arm64}
+    rm -rf "$staging"/{,python-}{amd64,arm64}
     for arch in "${architectures[@]}"; do
         if [ "$arch" = "$host" ] && [ -z "${TROUPE_NO_PGO:-}" ]; then
             install_profiler
@@ -60,6 +60,7 @@ binaries() {
         fi
         check_portable "$gcc-objdump" "$compiled"/{troupe,k2v-cli}
         install -D --strip --strip-program "$gcc-strip" -t "$staging/$arch" "$compiled"/{troupe,k2v-cli}
+        compile_python_module "$arch"
     done
 }
 
@@ -139,9 +140,13 @@ chart() {
 }
 
 clients() {
-    local file
+    local arch file
     # For pip, the value 0 disables build isolation. pip then uses the hatchling that `install_tools` has installed.
     PIP_NO_BUILD_ISOLATION=0 client/package.sh "$out"
+    for arch in "${architectures[@]}"; do
+        TROUPE_K2V_NATIVE=$staging/python-$arch/native.so TROUPE_K2V_PLATFORM=manylinux_${glibc/./_}_${cpu[$arch]} \
+            PIP_NO_BUILD_ISOLATION=0 client/package.sh "$out" python
+    done
     for file in "troupe_k2v-$version-py3-none-any.whl" "troupe-k2v-$version.tgz" "troupe-k2v-$version.crate"; do
         [ -e "$out/$file" ] || fail "$file was not made: give each client the version of Cargo.toml"
     done
@@ -173,6 +178,14 @@ compile() { # ARCHITECTURE [RUSTFLAG...]
     compiled=$built/$target/dist gcc=$staging/tools/bin/${cpu[$1]}-conda-linux-gnu
     TROUPE_COMMIT=$commit build_binaries "$target" "$gcc" "${*:2}" --profile dist
     [ "$(current_commit)" = "$commit" ] || fail "the source changed during the build of $commit: start again"
+}
+
+# Compiles and stages the native module of the Python client, as part of `binaries`, with the C toolchain $gcc.
+compile_python_module() { # ARCHITECTURE
+    local target=${cpu[$1]}-unknown-linux-gnu
+    (cd client/bindings && build_portably "$target" "$gcc" "" --release --package troupe-local-copy-python --target-dir "$built")
+    install -D "$built/$target/release/libtroupe_k2v_native.so" "$staging/python-$1/native.so"
+    check_portable "$gcc-objdump" "$staging/python-$1/native.so"
 }
 
 # Records the profile for profile-guided optimisation by running the benchmark, as part of `binaries`. Code that the

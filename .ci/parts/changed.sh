@@ -16,7 +16,7 @@ parts_for() { # FILE
     case $1 in
         *.rs | *Cargo.toml | Cargo.lock) echo lints docs ;;&
         *.py | *.js | *.mjs | *.ts | *.sh) echo script_lints ;;&
-        *package.json | client/package.sh | client/python/pyproject.toml | client/rust/Cargo.toml) echo installs ;;&
+        *package.json | client/package.sh | client/python/pyproject.toml | client/python/hatch_build.py | client/rust/Cargo.toml) echo installs ;;&
         *Cargo.toml | Cargo.lock | deny.toml) echo licences one_build ;;&
         actors/engine/tests/simulator/*) echo simulator_sample ;;&
         src/admin/* | src/backup/* | src/cli/* | src/garage/* | src/node/* | tests/cluster/*) echo cluster ;;&
@@ -25,6 +25,7 @@ parts_for() { # FILE
         src/gateway/http/* | docs/k2v-openapi.json | tests/clients/openapi/*) echo openapi ;;&
         client/rust/* | client/cli/* | client/copy/* | client/shell_word/* | tests/rust_client/* | tests/vectors/*) echo rust_client ;;&
         client/python/* | client/javascript/* | examples/notes/* | tests/clients/python_js/* | tests/clients/groups/* | tests/vectors/*) echo clients ;;&
+        client/local_copy/* | client/bindings/*) echo clients ;;&
         # Code that several suites share. `changed_tests` runs the quick tests that use this code.
         tests/support/harness/* | tests/support/hostile_peer/*) echo cluster rust_client slow_tests ;;&
         tests/support/fakes/* | tests/support/in_memory_cluster/*) echo simulator_sample slow_tests ;;&
@@ -55,8 +56,8 @@ packages_of() { # FILE
     until [ -e "$folder/Cargo.toml" ]; do
         folder=$(dirname "$folder")
     done
-    # fuzz and tests/clients/* are separate workspaces, and only some files below the root belong to the root package.
-    [[ $folder != @(fuzz|tests/clients/*) && ($folder != . || $1 == @(*.rs|src/*|tests/golden/*)) ]] || return 0
+    # fuzz, client/bindings and tests/clients/* are separate workspaces, and only some files below the root belong to the root package.
+    [[ $folder != @(fuzz|client/bindings*|tests/clients/*) && ($folder != . || $1 == @(*.rs|src/*|tests/golden/*)) ]] || return 0
     sed -n '/^\[package\]/,/^name/s/^name = "\(.*\)"/\1/p' "$folder/Cargo.toml"
 }
 

@@ -6,6 +6,7 @@ clients() {
     local suites=() version
     version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)
     binaries
+    python_module
     PATH=$binaries:$PATH
     export PYTHONDONTWRITEBYTECODE=1
     # Run the tests from a copy, so that they can import only the installed packages.
@@ -20,6 +21,13 @@ clients() {
     [ ${#suites[@]} -eq 0 ] || python3 tests/clients/python_js/cluster.py "$binaries/troupe" "${suites[@]}"
 }
 
+# Builds the native module of the Python client into client/python/src, once for all parts, and sets $python_module to its
+# path. The build reuses the dependencies that `build` has compiled.
+python_module() {
+    python_module=$root/client/python/src/troupe_k2v/_copy/_native.abi3.so
+    locked python-module once python-module "$root/client/bindings/python/develop.sh" --locked
+}
+
 # Part of `clients`: checks and installs the Python client, runs its examples, and adds its tests to $suites.
 python_client() {
     local page source=$root/client/python
@@ -32,8 +40,8 @@ python_client() {
     # The part `adapters` checks the types of the adapters, because it installs the libraries that they import.
     "$python" -m mypy --config-file "$source/pyproject.toml" --exclude /adapters/ "$source/src" "$source/tests"
     # For pip, the value 0 disables build isolation, which is not needed because hatchling is already installed.
-    PYTHON=$python PIP_NO_BUILD_ISOLATION=0 "$root/client/package.sh" release python
-    "$python" -m pip install --quiet --no-index "release/troupe_k2v-$version-py3-none-any.whl"
+    TROUPE_K2V_NATIVE=$python_module PYTHON=$python PIP_NO_BUILD_ISOLATION=0 "$root/client/package.sh" release python
+    "$python" -m pip install --quiet --no-index "release/troupe_k2v-$version-cp311-abi3-"*.whl
     for page in README.md docs/tutorial.md docs/how-to/{clients,writes,patterns,offline}.md client/python/README.md; do
         try_examples "$page" py "$python"
     done
@@ -216,6 +224,7 @@ local_copies() {
         return
     fi
     binaries
+    python_module
     draw_seed TROUPE_TEST_SEED
     simulate_local_copies client/javascript $(seq "$TROUPE_TEST_SEED" $((TROUPE_TEST_SEED + 99)))
     if provide_current_node; then

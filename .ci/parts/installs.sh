@@ -10,6 +10,7 @@ installs() {
         return
     fi
     check_root_manifest
+    python_module
     PYTHON=$python PIP_NO_BUILD_ISOLATION=0 client/package.sh "$scratch/packages"
     cd "$scratch" || return
 
@@ -22,8 +23,10 @@ installs() {
     server/bin/k2v-cli set fruit apple red
     [ "$(server/bin/k2v-cli get fruit apple)" = red ] || fail "the installed k2v-cli does not read what it wrote"
 
-    try_python_install "git+$url#subdirectory=client/python"
-    try_python_install "$scratch"/packages/*.whl
+    # The part `python_from_source` of long CI lets pip compile the native module.
+    TROUPE_K2V_NATIVE=$python_module try_python_install "git+$url#subdirectory=client/python"
+    try_python_without_rust "$scratch"/packages/*.whl
+    try_python_without_rust "$root/client/python"
     try_npm_install "git+$url"
     try_npm_install "$scratch"/packages/*.tgz
     tar -xf packages/*.crate
@@ -50,6 +53,39 @@ try_python_install() ( # REQUIREMENT
     PYTHONPATH=$PWD/site try_examples README.md py "$python"
     PYTHONPATH=$PWD/site "$python" -c 'import os, troupe_k2v; assert troupe_k2v.__file__.startswith(os.getcwd())'
 )
+
+# Checks that the rest of the client works without the native module, and that `LocalCopy` says what is missing.
+try_python_without_rust() ( # REQUIREMENT
+    cd "$(mktemp -d -p "$scratch")" || return
+    PATH=/nowhere "$python" -m pip install --quiet --no-build-isolation --no-deps --target site "$1"
+    PYTHONPATH=$PWD/site try_examples docs/how-to/clients.md py "$python"
+    ! PYTHONPATH=$PWD/site "$python" -c 'from troupe_k2v import *; LocalCopy.open(Bucket.from_env()["p"], "copy.db")' 2>error \
+        || fail "LocalCopy works without Rust, so the package has a module that was not built for it"
+    grep -q 'install Rust' error || fail "LocalCopy does not say what is missing: $(cat error)"
+)
+
+# Long CI: lets pip compile the native module as it does for a user, and checks that a failed compilation is reported.
+python_from_source() {
+    if ! git rev-parse --quiet --verify HEAD >/dev/null || ! provide_python clients/python_js; then
+        skip "compiling the Python client" "this needs a git checkout and pip"
+        return
+    fi
+    binaries
+    cd "$scratch" || return
+    export CARGO_TARGET_DIR=$scratch/target
+    local install=("$python" -m pip install --quiet --no-deps --target site "git+file://$root#subdirectory=client/python")
+
+    ! CC=false "${install[@]}" 2>error || fail "pip has installed the client although its native module did not compile"
+    grep -q 'TROUPE_K2V_NATIVE=none' error || fail "the failed compilation gives no advice: $(cat error)"
+    time "${install[@]}"
+
+    start_node "$scratch/dev" "$binaries/troupe" dev
+    eval "$(grep '^export ' "$node_output")"
+    export PYTHONPATH=$scratch/site
+    try_examples README.md py "$python"
+    "$python" -B "$root/client/python/tests/test_local_copy.py"
+    stop_node
+}
 
 try_npm_install() { # PACKAGE
     rm -rf node_modules package-lock.json

@@ -103,5 +103,7 @@ provide_release() { # WHAT-IS-SKIPPED
 
 stage_binaries() {
     skip "Debian 11 and glibc 2.28" "only the binaries of \`deploy/release.sh\` run there: see TROUPE_TEST_STAGED"
-    install -D --strip -t "$release_folder/staging/$(dpkg --print-architecture)" "$binaries"/{troupe,k2v-cli}
+    install -D --strip -t "$release_folder/staging/$(dpkg --print-architecture)" "$binaries"/{troupe,k2v-cli} \
+        && python_module \
+        && install -D --strip "$python_module" "$release_folder/staging/python-$(dpkg --print-architecture)/native.so"
 }

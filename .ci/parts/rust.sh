@@ -9,11 +9,13 @@ tools() {
 formatting() {
     cargo fmt --all --check
     cargo fmt --manifest-path fuzz/Cargo.toml --check
+    cargo fmt --manifest-path client/bindings/Cargo.toml --all --check
 }
 
 licences() {
     provide_cargo_deny
     cargo deny --workspace --locked check licenses bans sources
+    cargo deny --manifest-path client/bindings/Cargo.toml --workspace --locked check --config deny.toml licenses bans sources
 }
 
 # Checks the dependencies for known vulnerabilities. Skipped if RustSec's database cannot be fetched.
@@ -30,6 +32,7 @@ advisories() {
 # directory.
 lints() {
     cargo clippy --profile checked --workspace --lib --bins --tests --test '*' --bench '*' --all-features -- -Dwarnings
+    (cd client/bindings && cargo clippy --profile checked --locked --package troupe-local-copy-python --all-features -- -Dwarnings)
 }
 
 docs() {

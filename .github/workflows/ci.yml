@@ -80,6 +80,41 @@ jobs:
       - run: rustup default "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)"
       - run: cargo build --locked
       - run: tests/platforms/first-steps.sh target/debug
+  # Builds and tests the Python client with its native module. deploy/release.sh builds the wheels for Linux.
+  wheels:
+    if: github.event.schedule != '43 4 * * *'
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { runner: macos-15, platform: macosx_11_0_arm64 }
+          - { runner: windows-2025, platform: win_amd64 }
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 30
+    defaults:
+      run:
+        shell: bash
+    env:
+      MACOSX_DEPLOYMENT_TARGET: "11.0"
+      TROUPE_K2V_PLATFORM: ${{ matrix.platform }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - run: rustup default "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)"
+      - run: |
+          cp LICENSE client/python
+          python -m pip wheel --no-deps --wheel-dir wheels ./client/python
+          python -m pip install wheels/*-abi3-*.whl
+          python client/python/tests/test_local_copy.py
+      - uses: actions/upload-artifact@v4
+        with:
+          name: wheel-${{ matrix.platform }}
+          path: wheels
+          if-no-files-found: error
   advisories:
     if: github.event.schedule == '43 4 * * *'
     runs-on: ubuntu-24.04

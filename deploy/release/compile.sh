@@ -18,13 +18,18 @@ remove_library_path() { # CONDA-PREFIX
 # Builds `troupe` and `k2v-cli` with jemalloc, and without the features that only tests use. jemalloc's page size is set
 # in .cargo/config.toml.
 build_binaries() { # TARGET PREFIX-OF-C-TOOLS RUSTFLAGS CARGO-ARGUMENT...
+    build_portably "$@" --no-default-features --features jemalloc
+}
+
+# Runs `cargo build` for other machines than this one.
+build_portably() { # TARGET PREFIX-OF-C-TOOLS RUSTFLAGS CARGO-ARGUMENT...
     local target=$1 gcc=$2
     # Replace the RUSTFLAGS of the build machine, which may target that machine's CPU. The C libraries are compiled with
     # the same hardening as Debian's packages.
     env RUSTFLAGS="--remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=/cargo $3" \
         "CC_${target//-/_}=$gcc-gcc" "AR_${target//-/_}=$gcc-ar" \
         "CFLAGS_${target//-/_}=-fstack-protector-strong -D_FORTIFY_SOURCE=2" \
-        cargo build --locked --no-default-features --features jemalloc --target "$target" \
+        cargo build --locked --target "$target" \
         --config "target.$target.linker='$gcc-gcc'" "${@:4}"
 }
 

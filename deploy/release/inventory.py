@@ -1,5 +1,5 @@
 """Lists the libraries that are linked into the two binaries. Writes an SBOM in CycloneDX format, and a file with the
-licence texts.
+licence texts, which also covers the native module of the Python client.
 
     python3 deploy/release/inventory.py VERSION SBOM NOTICES
 
@@ -46,13 +46,14 @@ def output(command):
     return subprocess.check_output(command.split(), text=True)
 
 
-def linked_crates():
+def linked_crates(manifest, selection):
     tree = output(
-        "cargo tree --locked --edges normal,no-proc-macro --prefix none --no-default-features --features jemalloc"
+        f"cargo tree --manifest-path {manifest} --locked --edges normal,no-proc-macro --prefix none {selection}"
         " --target x86_64-unknown-linux-gnu --target aarch64-unknown-linux-gnu"
     )
     linked = set(re.findall(r"^(\S+) v(\S+)", tree, re.MULTILINE))
-    packages = json.loads(output("cargo metadata --locked --all-features --format-version 1"))["packages"]
+    metadata = output(f"cargo metadata --manifest-path {manifest} --locked --all-features --format-version 1")
+    packages = json.loads(metadata)["packages"]
     return [crate for crate in packages if crate["source"] and (crate["name"], crate["version"]) in linked]
 
 
@@ -102,7 +103,7 @@ def sbom(version, rust, crates):
 
 
 def notices(rust, crates):
-    yield "The binaries troupe and k2v-cli contain these libraries, unchanged. The texts of their licences follow."
+    yield "troupe, k2v-cli and the Python client contain these libraries, unchanged. The texts of their licences follow."
     yield "Where a library offers a choice of licences, all texts are here, and Troupe does not choose the GPL.\n"
     yield f"Rust's standard library {rust}: {STD_LICENCE}"
     yield "    Copyright The Rust Project Developers, and Unicode, Inc. It contains these crates:"
@@ -126,9 +127,12 @@ def notices(rust, crates):
 
 
 def main(version, sbom_file, notices_file):
-    rust, crates = output("rustc --version").split()[1], linked_crates()
+    rust = output("rustc --version").split()[1]
+    crates = linked_crates("Cargo.toml", "--no-default-features --features jemalloc")
+    of_python = linked_crates("client/bindings/Cargo.toml", "--package troupe-local-copy-python")
+    with_python = {crate["id"]: crate for crate in crates + of_python}.values()
     Path(sbom_file).write_text(sbom(version, rust, crates), "utf-8")
-    Path(notices_file).write_text("\n".join(notices(rust, crates)) + "\n", "utf-8")
+    Path(notices_file).write_text("\n".join(notices(rust, with_python)) + "\n", "utf-8")
 
 
 main(*sys.argv[1:])

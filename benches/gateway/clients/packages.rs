@@ -27,7 +27,7 @@ pub(super) fn install_checkout(folder: &Path) -> Result<(), String> {
 
 /// Installs the wheel and the tarball that lie in `release` into `folder`.
 pub(super) fn install(release: &Path, folder: &Path) -> Result<(), String> {
-    let wheel = only_file(release, ".whl")?;
+    let wheel = only_file(release, "-any.whl")?;
     let tarball = only_file(release, ".tgz")?;
     let target = folder.to_string_lossy();
     run(

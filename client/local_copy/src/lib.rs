@@ -24,6 +24,8 @@ mod item;
 mod limits;
 mod options;
 mod rules;
+#[cfg(feature = "simulation")]
+pub mod simulation;
 mod status;
 mod sync;
 

@@ -1,45 +1,82 @@
 """Tests of `LocalCopy` that need no node. The other tests are in tests/clients/python_js/local_copy."""
 
 import base64
+import importlib.util
 import itertools
+import json
 import math
 import os
 import queue
 import select
 import socket
 import sqlite3
+import subprocess
 import sys
 import tempfile
+import textwrap
 import threading
+import time
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 from typing import Any
 from unittest import mock
 
 import troupe_k2v as k2v
-from troupe_k2v._copy import stored
+from troupe_k2v._copy.process import native
 
 KEY = k2v.Credentials("id", "secret")
 WAIT_SECONDS_MAX = 30
 SECRET = b"SECRET"
 
+HAS_MODULE = bool(importlib.util.find_spec("troupe_k2v._copy._native"))
 
+SQL = """
+import json, sqlite3, sys
+print(json.dumps(sqlite3.connect(sys.argv[1], isolation_level=None).execute(sys.argv[2]).fetchall()))
+"""
+
+PROGRAM_START = """
+import os, sys, threading, time
+import troupe_k2v as k2v
+def open_copy(name, **options):
+    bucket = k2v.Bucket("b", sys.argv[1], k2v.Credentials("id", "secret"), timeout=600)
+    return k2v.LocalCopy.open(bucket["p"], name, **options)
+"""
+
+
+def has_secret(content: bytes) -> bool:
+    """A file has unsent values in base64, and other values as they are."""
+    return SECRET in content or base64.b64encode(SECRET) in content
+
+
+@unittest.skipIf(sys.platform == "win32" and not HAS_MODULE, "CI cannot build the native module for Wine")
 class WithoutANode(unittest.TestCase):
     def setUp(self) -> None:
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory())).resolve()
         self.file = self.folder / "copy.db"
         self.silent = self.enterContext(socket.create_server(("127.0.0.1", 0)))
         self.silent.settimeout(WAIT_SECONDS_MAX)
-        self.enterContext(mock.patch("troupe_k2v._limits.COPY_REMOVAL_MAX", WAIT_SECONDS_MAX))
+        self.endpoint = f"http://127.0.0.1:{self.silent.getsockname()[1]}"
 
     def open(self, path: Path | str, credentials: Any = KEY, **options: Any) -> k2v.LocalCopy:
-        bucket = k2v.Bucket("b", f"http://127.0.0.1:{self.silent.getsockname()[1]}", credentials, timeout=600)
-        return self.enterContext(k2v.LocalCopy.open(bucket["p"], path, background=False, **options))
+        bucket = k2v.Bucket("b", self.endpoint, credentials, timeout=600)
+        return self.enterContext(k2v.LocalCopy.open(bucket["p"], path, **{"background": False, **options}))
+
+    def python(self, *arguments: str) -> str:
+        """Runs another interpreter, which must succeed, and returns its output."""
+        environment = {**os.environ, "PYTHONPATH": str(Path(k2v.__file__).parents[1])}
+        command = [sys.executable, "-B", "-c", *arguments]
+        ended = subprocess.run(command, cwd=self.folder, env=environment, capture_output=True, text=True, timeout=120)
+        self.assertEqual(ended.returncode, 0, ended.stderr)
+        return ended.stdout.strip()
+
+    def program(self, source: str) -> str:
+        return self.python(PROGRAM_START + textwrap.dedent(source), self.endpoint)
 
     def sql(self, statement: str) -> list[Any]:
-        with closing(sqlite3.connect(self.file, isolation_level=None)) as database:
-            return database.execute(statement).fetchall()
+        return [tuple(row) for row in json.loads(self.python(SQL, str(self.file), statement))]
 
     def open_with_secrets(self) -> k2v.LocalCopy:
         """Its values are short and long, and some were replaced or deleted."""
@@ -50,7 +87,7 @@ class WithoutANode(unittest.TestCase):
         return copy
 
     def files_with_secrets(self) -> list[Path]:
-        return [file for file in self.folder.iterdir() if base64.b64encode(SECRET) in file.read_bytes()]
+        return [file for file in self.folder.iterdir() if has_secret(file.read_bytes())]
 
     def test_a_foreign_database_is_refused_and_unchanged(self) -> None:
         self.sql("CREATE TABLE items (name)")
@@ -125,21 +162,21 @@ class WithoutANode(unittest.TestCase):
 
     def test_a_file_that_is_never_closed_is_emptied_and_the_next_call_removes_it(self) -> None:
         self.open_with_secrets().close()
-        with self.file.open("rb") as held, mock.patch("troupe_k2v._limits.COPY_REMOVAL_MAX", 0):
+        with self.file.open("rb") as held:
             k2v.LocalCopy.erase_all(self.folder, discard_unsent=True)
-            self.assertFalse(base64.b64encode(SECRET) in held.read())
+            self.assertFalse(has_secret(held.read()))
 
         k2v.LocalCopy.erase_all(self.folder)
         self.assertEqual([*self.folder.iterdir()], [])
 
     def test_a_new_copy_in_an_emptied_file_is_not_removed(self) -> None:
-        def close_and_begin_anew() -> None:
-            old.close()
-            with self.open(self.file) as new:
-                new.set("milk", "2 litres")
-
         old = self.open(self.file)
-        stored.erase(old._disk, False, close_and_begin_anew)
+        # These are the two halves of `erase`.
+        old._handle.erase(False)
+        old.close()
+        with self.open(self.file) as new:
+            new.set("milk", "2 litres")
+        native.remove_erased(self.file)
         self.assertEqual(self.open(self.file).get("milk").text(), "2 litres")
 
     def test_erase_all_spares_other_files_and_folders(self) -> None:
@@ -157,25 +194,25 @@ class WithoutANode(unittest.TestCase):
         self.assertEqual(k2v.LocalCopy.list_all(self.folder / "nobody"), [])
 
     def test_erase_all_spares_an_edit_that_is_made_after_its_first_check(self) -> None:
+        def change(_: object) -> str:
+            # The first check can read the file during this transaction, but erasing must wait for its end.
+            erasing.append(threads.submit(k2v.LocalCopy.erase_all, self.folder))
+            time.sleep(0.2)
+            return "2 litres"
+
+        erasing: list[Any] = []
+        threads = self.enterContext(ThreadPoolExecutor())
         copy = self.open(self.file)
-        listed = k2v.LocalCopy.list_all(self.folder)
-        copy.set("milk", "2 litres")
-        with mock.patch.object(stored, "list_all", return_value=listed):
-            self.assertRaises(k2v.Conflict, k2v.LocalCopy.erase_all, self.folder)
+        copy.update("milk", change)
+        self.assertRaises(k2v.Conflict, erasing[0].result)
         self.assertEqual(copy.get("milk").text(), "2 litres")
 
     def test_two_processes_can_sign_out_at_once(self) -> None:
-        other = self.open(self.file)
-        empty = stored._empty
-
-        def empty_second(*arguments: Any) -> None:
-            with mock.patch.object(stored, "_empty", empty), mock.patch("troupe_k2v._limits.COPY_REMOVAL_MAX", 0):
-                other.erase()
-            empty(*arguments)
-
-        with mock.patch.object(stored, "_empty", empty_second):
-            k2v.LocalCopy.erase_all(self.folder)
-        self.assertEqual([*self.folder.iterdir()], [])
+        threads = self.enterContext(ThreadPoolExecutor())
+        for _ in range(10):
+            self.open(self.file).close()
+            list(threads.map(k2v.LocalCopy.erase_all, [self.folder] * 3))
+            self.assertEqual([*self.folder.iterdir()], [])
 
     def test_the_file_of_another_partition_is_refused(self) -> None:
         self.open(self.file).close()
@@ -184,9 +221,9 @@ class WithoutANode(unittest.TestCase):
 
     def test_a_newer_file_is_refused_unchanged_and_can_be_erased(self) -> None:
         running = self.open_with_secrets()
-        self.sql("CREATE TABLE troupe_k2v_later AS SELECT * FROM items")
+        self.sql("CREATE TABLE troupe_k2v_later AS SELECT * FROM troupe_k2v_items")
         self.sql("CREATE TABLE own AS SELECT 1")
-        self.sql("DROP TABLE items")
+        self.sql("DROP TABLE troupe_k2v_items")
         self.sql("UPDATE state SET json = json_set(json_remove(json, '$.health'), '$.version', 99, '$.later', 1)")
         before = self.file.read_bytes()
 
@@ -207,7 +244,7 @@ class WithoutANode(unittest.TestCase):
         old = self.open(self.file)
         self.sql("UPDATE state SET json = json_set(json, '$.identity', 'of the next copy')")
         self.assertRaisesRegex(k2v.InvalidRequest, "closed or erased", old.set, "milk", "2 litres")
-        self.assertEqual(self.sql("SELECT * FROM items"), [])
+        self.assertEqual(self.sql("SELECT * FROM troupe_k2v_items"), [])
 
     @unittest.skipIf(sys.platform == "win32", "an open file cannot be deleted")
     def test_a_copy_whose_file_was_deleted_closes_at_its_next_write(self) -> None:
@@ -245,21 +282,192 @@ class WithoutANode(unittest.TestCase):
             self.open("~/home.db")
         self.assertTrue((self.folder / "home.db").exists())
 
-    def test_an_earlier_announcement_does_not_end_the_thread_under_close(self) -> None:
-        copy = self.open(self.file)
-        disk, announce = copy._disk, copy._disk.on_step
-        is_closing = threading.Event()
+    def test_close_waits_for_a_slow_listener_which_hears_of_every_edit(self) -> None:
+        def on_change(keys: set[str] | None) -> None:
+            is_listening.set()
+            time.sleep(0.1)
+            heard.update(keys or ())
 
-        def late(keys: set[str] | None) -> None:
-            is_closing.set()
-            copy._syncer.thread.join(0.5)
-            announce(keys)
-
-        copy._syncer._on_change = lambda _: is_closing.wait(WAIT_SECONDS_MAX)
+        heard: set[str] = set()
+        is_listening = threading.Event()
+        copy = self.open(self.file, on_change=on_change)
         copy.set("holds up the thread", "x")
+        is_listening.wait(WAIT_SECONDS_MAX)
         copy.set("is announced while it closes", "x")
-        disk.on_step = late
         copy.close()
+        self.assertEqual(heard, {"holds up the thread", "is announced while it closes"})
+
+    def test_no_exception_of_a_callback_ends_the_thread(self) -> None:
+        def on_change(keys: set[str] | None) -> None:
+            if keys:
+                heard.put(keys)
+                raise next(errors)
+
+        heard: queue.Queue[object] = queue.Queue()
+        errors = iter([ValueError(), SystemExit(), KeyboardInterrupt()])
+        with self.assertLogs("troupe_k2v") as logs, self.open(self.file, on_change=on_change) as copy:
+            for key in "abc":
+                copy.set(key, "x")
+                self.assertEqual(heard.get(timeout=WAIT_SECONDS_MAX), {key})
+        self.assertEqual(len(logs.records), 3)
+
+    def test_an_interrupt_in_merge_reaches_the_caller_and_loses_no_value(self) -> None:
+        def merge(*_: object) -> str:
+            raise KeyboardInterrupt
+
+        with self.assertLogs("troupe_k2v"), self.open(self.file, merge=merge) as copy:
+            seen = copy.get("drink")
+            copy.update("drink", lambda _: "tea")
+            self.assertRaises(KeyboardInterrupt, copy.set, "drink", "milk", based_on=seen)
+            self.assertEqual({*copy.get("drink").values}, {b"tea", b"milk"})
+
+    def test_the_interpreter_exits_while_daemon_threads_are_in_callbacks(self) -> None:
+        self.program("""
+            def busy(*_):
+                entered.release()
+                while True:
+                    time.sleep(0.0001)
+
+            def merging():
+                copy = open_copy("merge.db", merge=busy)
+                seen = copy.get("key")
+                copy.update("key", lambda _: "theirs")
+                copy.set("key", "mine", based_on=seen)
+
+            def editing():
+                copy = open_copy("edit.db", on_change=lambda _: copy.status)
+                entered.release()
+                while True:
+                    copy.update("key", lambda item: item.json(0) + 1)
+
+            def updating():
+                open_copy("update.db").update("key", busy)
+
+            def indexing():
+                copy = open_copy("index.db", indexes={"all": k2v.Index(version=1, keys=busy)})
+                copy.set("key", "x")
+                copy.index("all").count()
+
+            class SlowExit:
+                def __del__(self, sleep=time.sleep):
+                    sleep(0.2)
+
+            sys.modules["slow_exit"] = SlowExit()
+            entered = threading.Semaphore(0)
+            for work in (merging, editing, updating, indexing):
+                threading.Thread(target=work, daemon=True).start()
+                assert entered.acquire(timeout=60)
+        """)
+        self.assertEqual(self.open(self.folder / "merge.db").get("key").values, (b"theirs",))
+        self.assertFalse(self.open(self.folder / "update.db").get("key").exists)
+
+    def test_a_blocked_callback_does_not_prevent_the_exit(self) -> None:
+        self.program("""
+            def block(_):
+                is_blocked.set()
+                threading.Event().wait()
+
+            k2v._limits.COPY_EXIT_WAIT_MAX = 0.1
+            is_blocked = threading.Event()
+            threading.Thread(target=open_copy("copy.db").update, args=["key", block], daemon=True).start()
+            is_blocked.wait()
+        """)
+
+    @unittest.skipIf(sys.platform == "win32", "there is no fork")
+    def test_a_forked_child_finds_the_copy_closed_and_can_open_it_again(self) -> None:
+        printed = self.program("""
+            def count_up(copy):
+                copy.update("count", lambda item: item.json(0) + 1)
+
+            def keep_counting():
+                global counted
+                while not is_over:
+                    count_up(copy)
+                    counted += 1
+                    time.sleep(0.005)
+
+            copy, counted, is_over = open_copy("copy.db"), 0, False
+            counter = threading.Thread(target=keep_counting)
+            counter.start()
+            for _ in range(5):
+                if not os.fork():
+                    try:
+                        copy.get("count")
+                    except k2v.InvalidRequest as error:
+                        assert error.code == "Closed"
+                        copy.close()
+                        with open_copy("copy.db") as own:
+                            count_up(own)
+                    sys.exit()
+                assert os.wait()[1] == 0
+            is_over = True
+            counter.join()
+            print(copy.get("count").json() - counted)
+        """)
+        self.assertEqual(printed, "5")
+        self.assertEqual(self.sql("PRAGMA integrity_check"), [("ok",)])
+
+    @unittest.skipIf(sys.platform == "win32", "the locks of two libraries exclude each other")
+    def test_sqlite3_cannot_open_the_file_until_the_copy_is_closed(self) -> None:
+        copy = self.open(self.file)
+        for name in (self.file, os.fsencode(self.file), f"{self.file.as_uri()}?mode=ro"):
+            self.assertRaisesRegex(k2v.InvalidRequest, "could corrupt", sqlite3.connect, name, uri=True)
+        for other in (":memory:", "", self.folder / "other.db"):
+            sqlite3.connect(other).close()
+
+        copy.close()
+        with closing(sqlite3.connect(self.file)) as database:
+            self.assertEqual(database.execute("PRAGMA integrity_check").fetchall(), [("ok",)])
+
+    def test_a_suspended_copy_has_no_connection_and_no_lock(self) -> None:
+        copy = self.open(self.file, background=True)
+        with self.silent.accept()[0] as connection:
+            connection.settimeout(WAIT_SECONDS_MAX)
+            copy.suspend()
+            while connection.recv(4096):
+                pass
+        self.python(SQL, f"{self.file}-lock", "BEGIN EXCLUSIVE")
+        copy.set("milk", "2 litres")
+
+        copy.resume()
+        self.enterContext(self.silent.accept()[0])
+        copy.network_changed()
+        self.enterContext(self.silent.accept()[0])
+
+    def test_a_copy_of_a_prefix_indexes_and_moves_items_between_its_partitions(self) -> None:
+        bucket = k2v.Bucket("b", self.endpoint, KEY)
+        self.assertRaisesRegex(k2v.InvalidRequest, "separator", bucket.prefix, "u/ann")
+        indexes = {"keys": k2v.Index(version=1, keys=lambda item: item.json())}
+        copy = self.enterContext(k2v.LocalCopy.open(bucket.prefix("u/"), self.file, background=False, indexes=indexes))
+        self.assertRaisesRegex(k2v.InvalidRequest, "choose a partition", copy.get, "key")
+        self.assertRaises(k2v.InvalidRequest, copy.partition("elsewhere").set, "key", "x")
+
+        keys = [(None,), (False,), (True,), (-1.5,), (1,), (1, "a"), ("",), ("é",)]
+        copy.partition("u/a").set("key", keys[::-1])
+        copy.move(("u/a", "key"), ("u/b", "moved"))
+        first = copy.index("keys").entries(limit=3)
+        entries = first + copy.index("keys").entries(after=first[-1])
+        self.assertEqual(repr([entry.key for entry in entries]), repr(keys))
+        self.assertEqual({(entry.partition_key, entry.sort_key) for entry in entries}, {("u/b", "moved")})
+        self.assertEqual(copy.index("keys").count(prefix=[1]), 2)
+        self.assertEqual((copy.partitions(), copy.unsent_keys()), (["u/b"], [("u/b", "moved")]))
+        self.assertEqual(k2v.LocalCopy.list_all(self.folder), [k2v.StoredCopy(self.file, "u/", 1, is_prefix=True)])
+
+        for bad in ("text", None, [b"bytes"], [math.nan], [["nested"]], ["\ud800"], [10**400]):
+            self.assertRaises(k2v.InvalidRequest, copy.index("keys").count, start=bad)
+        self.assertRaises(k2v.InvalidRequest, copy.index("unknown").entries)
+
+    def test_merge_fields_keeps_both_versions_only_if_one_field_has_changed_twice(self) -> None:
+        def edit_concurrently(one: dict[str, int], other: dict[str, int]) -> list[object]:
+            copy.update("key", lambda _: {"a": 0, "b": 0})
+            seen = copy.get("key")
+            copy.update("key", lambda _: one)
+            copy.set("key", other, based_on=seen)
+            return [json.loads(value) for value in copy.get("key").values]
+
+        with self.assertNoLogs("troupe_k2v"), self.open(self.file, merge=k2v.merge_fields) as copy:
+            self.assertEqual(edit_concurrently({"a": 1, "b": 0}, {"a": 0, "b": 2}), [{"a": 1, "b": 2}])
+            self.assertCountEqual(edit_concurrently({"a": 1}, {"a": 2}), [{"a": 1}, {"a": 2}])
 
     def test_sync_raises_denied_even_without_an_end(self) -> None:
         def signed_out() -> k2v.Credentials:
@@ -308,3 +516,7 @@ class WithoutANode(unittest.TestCase):
         with self.assertRaises(k2v.Conflict) as caught:
             k2v.LocalItem(**{**vars(item), "values": (b"milk", b"tea")}).text()
         self.assertNotIn("resolve", str(caught.exception))
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -18,7 +18,7 @@ counts() { # EXPECTED SCRIPT
     [ "$printed" = "$1" ] || fail "it printed '$printed' instead of $1: $2"
 }
 
-"$tools/bin/python3" -m pip download --quiet --dest "$scratch/wheels" "$1"/*.whl
+"$tools/bin/python3" -m pip download --quiet --dest "$scratch/wheels" "$1"/*-any.whl
 start_machine "$1" --volume={"$tools:$tools","$scratch/wheels:/opt/wheels","$(rustc --print sysroot):/opt/rust"}:ro \
     --volume "${CARGO_HOME:-$HOME/.cargo}/registry:/opt/cargo/registry:ro"
 follow archive
@@ -28,9 +28,14 @@ docker exec --detach "$machine" sh -c "$with_old_glibc /usr/local/bin/troupe dev
 wait_for "the node serves" sh -c 'cat log; grep K2V_BUCKET exports'
 counts 1 "$with_old_glibc /usr/local/bin/k2v-cli incr stock apples"
 
-counts 2 "python3 -m pip install --quiet --root-user-action ignore --no-index --find-links /opt/wheels --target python ./*.whl
+counts 2 "python3 -m pip install --quiet --root-user-action ignore --no-index --find-links /opt/wheels --target python ./*_$(uname -m).whl
     cd python
-    python3 -c 'from troupe_k2v import Bucket; print(Bucket.from_env()[\"stock\"].incr(\"apples\"))'"
+    python3 -c 'from troupe_k2v import Bucket, LocalCopy
+with LocalCopy.open(Bucket.from_env()[\"stock\"], \"stock.db\") as stock:
+    stock.sync()
+    stock.update(\"apples\", lambda item: item.json() + 1)
+    stock.sync()
+    print(stock.get(\"apples\").json())'"
 
 counts 3 "npm install --silent --offline ./troupe-k2v-*.tgz
     node --input-type module -e \"import { Bucket } from 'troupe-k2v'

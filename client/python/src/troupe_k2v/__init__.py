@@ -3,10 +3,15 @@
 from ._arguments import DELETE, NEVER, Delete
 from ._asyncio import AsyncBucket, AsyncHeldLock, AsyncJob, AsyncLock, AsyncPartition, AsyncQueue, AsyncRateLimit
 from ._blocking import Bucket, HeldLock, Job, Lock, Partition, Queue, RateLimit
-from ._copy.local_copy import LocalCopy, LocalItem
-from ._copy.merge_base import MergeBase
-from ._copy.status import SyncError, SyncProgress, SyncStatus
-from ._copy.stored import StoredCopy
+from ._bucket import Prefix
+from ._copy.feed import ChangeFeed, FeedChange
+from ._copy.functions import merge_fields
+from ._copy.index import Index, IndexEntry, LocalIndex
+from ._copy.items import LocalItem, MergeBase
+from ._copy.key_ring import KeyRing
+from ._copy.local_copy import LocalCopy
+from ._copy.partition import LocalPartition
+from ._copy.status import StoredCopy, SyncError, SyncProgress, SyncStatus
 from ._errors import (
     Conflict,
     Denied,
@@ -52,6 +57,7 @@ __all__ = [
     "AsyncRateLimit",
     "Bucket",
     "Change",
+    "ChangeFeed",
     "Conflict",
     "Content",
     "Credentials",
@@ -59,15 +65,21 @@ __all__ = [
     "Delete",
     "Denied",
     "FailedCondition",
+    "FeedChange",
+    "Index",
+    "IndexEntry",
     "InvalidRequest",
     "Item",
     "ItemChanged",
     "Job",
     "K2VError",
+    "KeyRing",
     "HeldLock",
     "LeaseLost",
     "LocalCopy",
+    "LocalIndex",
     "LocalItem",
+    "LocalPartition",
     "Lock",
     "LockLost",
     "LockTimeout",
@@ -77,6 +89,7 @@ __all__ = [
     "Partition",
     "PartitionInfo",
     "PreconditionFailed",
+    "Prefix",
     "Prune",
     "Queue",
     "QueueStats",
@@ -94,4 +107,5 @@ __all__ = [
     "RateLimitResult",
     "Version",
     "Write",
+    "merge_fields",
 ]

@@ -38,6 +38,14 @@ class Options(TypedDict, total=False):
     pipelining: bool
 
 
+class Prefix:
+    """All partitions of a bucket whose keys begin with `prefix`. `LocalCopy.open` and `ChangeFeed.open` take it."""
+
+    def __init__(self, caller: Caller, prefix: str) -> None:
+        self._caller = caller
+        self.prefix = arguments.partition_prefix(prefix, "`bucket[key]`")
+
+
 class BaseBucket:
     """The common base class of `Bucket` and `AsyncBucket`."""
 
@@ -107,6 +115,10 @@ class BaseBucket:
                 _required("AWS_ACCESS_KEY_ID"), _required("AWS_SECRET_ACCESS_KEY"), _optional("AWS_SESSION_TOKEN")
             )
         return cls((bucket or _required("K2V_BUCKET")) if name is OMITTED else name, endpoints, key, region, **options)
+
+    def prefix(self, prefix: str) -> Prefix:
+        """Returns the partitions under `prefix`, which must end with a separator such as `/`. Sends no request."""
+        return Prefix(self._caller, prefix)
 
     def delegate(
         self,

@@ -507,9 +507,9 @@ class Caller:
         """
         return time.time() + self._date_offset
 
-    def has_answer_since(self, moment: float) -> bool:
-        """Returns whether any endpoint has responded since the monotonic time `moment`."""
-        return any(endpoint.answered_at > moment for endpoint in self._endpoints)
+    def answered_at(self) -> float:
+        """Returns the monotonic time at which any endpoint last responded, or minus infinity."""
+        return max(endpoint.answered_at for endpoint in self._endpoints)
 
     def call(self, call: Call, parse: Callable[[Answer], T]) -> Steps[T]:
         """Sends `call` with retries and failover, and returns the result of `parse` for the successful response."""
@@ -549,6 +549,10 @@ class Caller:
     def close(self) -> None:
         for endpoint in self._endpoints:
             endpoint.pool.close()
+
+    def close_idle_connections(self) -> None:
+        for endpoint in self._endpoints:
+            endpoint.pool.close_idle()
 
     def avoid(self, endpoint: Endpoint) -> None:
         """Marks `endpoint` as failed and switches to the next endpoint, unless another call has already switched."""

@@ -37,6 +37,8 @@ class CredentialSource:
         again.
         """
         self._function = given if callable(given) else None
+        self.can_renew = callable(given)
+        """Whether the bucket has a credentials function."""
         self._time_limit = time_limit
         self.held = None if callable(given) else arguments.check("credentials", given, Credentials)
         """The current credentials, or `None` if the credentials function must be called first."""

@@ -82,10 +82,13 @@ class Pool:
     def close(self) -> None:
         """Closes the pool and its idle connections, and shuts down busy connections so that their calls fail."""
         self._is_closed = True
-        while connection := self._pop_idle():
-            connection.close()
+        self.close_idle()
         for connection in self._busy.copy():
             connection.shut_down()
+
+    def close_idle(self) -> None:
+        while connection := self._pop_idle():
+            connection.close()
 
     def _connect(self, timeout: float) -> Steps[socket.socket]:
         """Opens a TCP connection to one of the host's addresses, starting with the address that worked last.

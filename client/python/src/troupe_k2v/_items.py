@@ -65,10 +65,6 @@ class Item(Content):
     """The item's causality token. A write with this token replaces exactly the values that were read."""
     etag: str
     """The item's ETag. A write that is conditional on this ETag succeeds only if the item is unchanged."""
-    _value_tokens: tuple[str, ...] = field(default=(), kw_only=True, repr=False, compare=False)
-    """One causality token per entry of `values`, which replaces only that value. Set only by a watch, for items with
-    siblings.
-    """
 
 
 @dataclass(frozen=True)

@@ -58,7 +58,6 @@ def follow(
     cursor: str | None,
     prune: bool,
     on_interruption: Callable[[K2VError], object] | None,
-    on_bytes: Callable[[], object] = lambda: None,
     *,
     receipts: bool = True,
 ) -> Stream[Change]:
@@ -87,7 +86,6 @@ def follow(
             is_established, headers = True, connection.response.headers
             with connection:
                 while chunk := (yield from connection.read()):
-                    on_bytes()
                     for name, data in parser.feed(chunk):
                         try:
                             change = _change(name, data, parser.cursor)

@@ -66,8 +66,7 @@ def content(partition_key: str, entry: Mapping[str, Any]) -> Content:
 
 def listed_item(partition_key: str, entry: Mapping[str, Any]) -> Item:
     siblings = _siblings(entry["v"], entry.get("expires"))
-    tokens = tuple(token for at, token in enumerate(entry.get("cts", ())) if entry["v"][at] is not None)
-    return Item(partition_key, entry["sk"], *siblings, entry["ct"], entry["etag"], _value_tokens=tokens)
+    return Item(partition_key, entry["sk"], *siblings, entry["ct"], entry["etag"])
 
 
 def read_item(partition_key: str, sort_key: str, answer: Answer) -> Item:

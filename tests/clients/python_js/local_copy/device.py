@@ -14,12 +14,19 @@ from urllib.parse import quote
 from urllib.request import ProxyHandler, build_opener
 
 import troupe_k2v
-from troupe_k2v import DELETE, Bucket, Credentials, K2VError, LocalCopy
-from troupe_k2v._copy.step import KeyRange
+from troupe_k2v import DELETE, Bucket, ChangeFeed, Credentials, Index, K2VError, KeyRing, LocalCopy, merge_fields
 
 
 def words_of(item) -> set[str]:
     return {word for value in item.values for word in value.decode().split()}
+
+
+def texts_of(item) -> list[str]:
+    return sorted(value.decode() for value in item.values)
+
+
+def ending_with(suffixes: list[str] | None):
+    return None if suffixes is None else lambda partition_key: partition_key.endswith((*suffixes,))
 
 
 def file_of(folder: Path, user: str, partition_key: str) -> Path:
@@ -35,11 +42,20 @@ class Application:
         self.merges = []
         self.forms = {}
         self.changed = set()
+        self.changed_pairs = set()
+        self.key_calls = 0
+        self.index_errors = 0
         self.errors = set()
         self.announcements = []
         self.merge_gate = threading.Event()
         self.merge_gate.set()
         self.merge_seconds = 0
+
+    def is_unexpected(self, record: logging.LogRecord) -> bool:
+        """Filters what the client logs, and counts the failures of index functions."""
+        is_from_index = "index" in record.msg
+        self.index_errors += is_from_index
+        return not is_from_index and "merge" not in record.msg
 
     def run(self, name, arguments):
         try:
@@ -49,48 +65,86 @@ class Application:
             result = error.code or type(error).__name__
         return json.loads(json.dumps(result))
 
-    def open(self, name, bucket, partition_key, merge, user):
-        self.bucket = Bucket(bucket["bucket"], bucket["endpoints"], lambda: self.fetch_credentials(name))
+    def open(self, name, bucket, partition_key, merge, user, options=None):
+        self.bucket = self.connect(name, bucket)
         self.user = user
-        self.has_merge = bool(merge)
-        self.copies.pop(partition_key, None)
+        self.merge_name = merge
+        self.options = options or {}
+        secret = self.options.get("secret")
+        self.key_ring = KeyRing(self.bucket, self.options["ring"], secret) if secret else None
+        self.copies.pop(self.options.get("prefix", partition_key), None)
         self.use(partition_key)
 
-    def use(self, partition_key):
-        """Later calls go to the copy of this partition. The others stay open, and share the `Bucket`."""
+    def connect(self, name, bucket):
+        return Bucket(bucket["bucket"], bucket["endpoints"], lambda: self.fetch_credentials(name))
 
+    def use(self, partition_key):
+        """Later calls go to this partition. The other copies stay open, and share the `Bucket`."""
+        self.partition = self.bucket[partition_key]
+        self.scope = self.options.get("prefix", partition_key)
+        if self.scope not in self.copies:
+            self.copies[self.scope] = self.open_copy()
+        self.copy = self.copies[self.scope]
+        self.items = self.copy.partition(partition_key) if "prefix" in self.options else self.copy
+
+    def open_copy(self):
         def note(keys):
             is_open.wait()
-            self.note(copy, keys)
+            self.note(copy, scope, keys)
 
-        self.partition = self.bucket[partition_key]
-        if partition_key not in self.copies:
-            is_open = threading.Event()
-            file = file_of(self.folder, self.user, partition_key)
-            file.parent.mkdir(exist_ok=True)
-            merge = self.merge if self.has_merge else None
-            copy = LocalCopy.open(self.partition, file, merge=merge, on_change=note, background=self.background)
-            self.copies[partition_key] = copy
-            is_open.set()
-        self.copy = self.copies[partition_key]
+        is_open = threading.Event()
+        scope = self.scope
+        file = file_of(self.folder, self.user, scope)
+        file.parent.mkdir(exist_ok=True)
+        copy = LocalCopy.open(
+            self.bucket.prefix(scope) if "prefix" in self.options else self.partition,
+            file,
+            merge=self.merge_name and (merge_fields if self.merge_name == "fields" else self.merge),
+            on_change=note,
+            background=self.background,
+            include=ending_with(self.options.get("include")),
+            encryption=self.key_ring,
+            newest_first=self.options.get("newestFirst", False),
+            indexes={name: self.index(name, version) for name, version in self.options.get("indexes", {}).items()},
+        )
+        is_open.set()
+        return copy
 
     def reopenWithoutBackground(self):
-        self.copies.pop(self.partition.key).close()
+        self.copies.pop(self.scope).close()
         self.background = False
         self.use(self.partition.key)
 
-    def note(self, copy, keys):
+    def note(self, copy, scope, keys):
         status = copy.status
         if status.error:
             assert hasattr(troupe_k2v, status.error.name), f"the copy has a bug: {status.error}"
+            assert status.error.code or status.error.name != "K2VError", f"the copy has a bug: {status.error}"
             self.errors.add(status.error.code)
+
+        pairs = {key if isinstance(key, tuple) else (scope, key) for key in keys or ()}
         if keys is None:
             # A listing with `entries` would count as the application's read, on which its next edit is based.
-            with suppress(K2VError), copy._disk.step(writes=False) as step:
-                self.changed |= {record.key for record in step.page(KeyRange()) if record.local}
+            with suppress(K2VError):
+                pairs = {(each, key) for each in copy.partitions() for key in copy._handle.peek_keys(each)}
         elif keys:
-            self.changed |= keys
             self.announcements.append([len(keys), status.progress and vars(status.progress)])
+        self.changed |= {key for _, key in pairs}
+        self.changed_pairs |= pairs
+
+    def index(self, name, version):
+        def keys(item):
+            self.key_calls += 1
+            if name == "words":
+                return [[word] for word in item.text().split()]
+            if name == "place":
+                return [[item.sort_key, item.partition_key]]
+            try:
+                return item.json()[f"{name}{version}"]
+            except (ValueError, LookupError, TypeError) as error:
+                raise LookupError("this index function fails") from error
+
+        return Index(version=version, keys=keys)
 
     def merge(self, base, local, remote):
         self.merges.append([None if base.is_unknown else base.text(), local.text(), remote.text()])
@@ -130,7 +184,7 @@ class Application:
             return " ".join(sorted(words[len(removed) :] + added)) or DELETE
 
         removed = []
-        self.copy.update(key, change)
+        self.items.update(key, change)
         return removed
 
     def replace(self, key, value):
@@ -141,11 +195,11 @@ class Application:
             return DELETE if value is None else value
 
         seen = []
-        self.copy.update(key, change)
+        self.items.update(key, change)
         return seen
 
     def count(self, by=1):
-        self.copy.update("count", lambda item: item.json(0) + by)
+        self.items.update("count", lambda item: item.json(0) + by)
 
     def set(self, values):
         """Makes a separate edit of each item."""
@@ -154,34 +208,34 @@ class Application:
 
     def setMany(self, values, forms=()):
         values = {key: DELETE if value is None else value for key, value in values.items()}
-        self.copy.set_many(values, based_on=[self.forms[form] for form in forms])
+        self.items.set_many(values, based_on=[self.forms[form] for form in forms])
 
     def read(self, key, form=None):
         """Returns the item's values, and keeps the item as the `form` on which later edits may be based."""
-        self.forms[form] = self.copy.get(key)
-        return sorted(value.decode() for value in self.forms[form].values)
+        self.forms[form] = self.items.get(key)
+        return texts_of(self.forms[form])
 
     def readMany(self, prefix, count):
-        self.copy.get_many(f"{prefix}{number}" for number in range(count))
+        self.items.get_many(f"{prefix}{number}" for number in range(count))
 
     def save(self, key, value, form=None):
         options = {"based_on": self.forms[form]} if form else {}
         if value is None:
-            return self.copy.delete(key, **options)
-        self.copy.set(key, value, **options)
+            return self.items.delete(key, **options)
+        self.items.set(key, value, **options)
 
     def setWithExpiry(self, method):
         arguments = {"set": ["key", "x"], "setMany": [{"key": "x"}], "update": ["key", lambda _: "x"]}[method]
-        getattr(self.copy, method.replace("Many", "_many"))(*arguments, expires_in=60)
+        getattr(self.items, method.replace("Many", "_many"))(*arguments, expires_in=60)
 
     def delete(self, key):
-        self.copy.delete(key)
+        self.items.delete(key)
 
     def lastError(self):
         return self.last_error
 
     def keys(self, bounds):
-        return [key for key, _ in self.copy.entries(**bounds)]
+        return [key for key, _ in self.items.entries(**bounds)]
 
     def details(self, keys):
         """For each item, whether it is unsent, and its values, each with its expiry."""
@@ -189,7 +243,7 @@ class Application:
         def pairs(item):
             return sorted(zip((value.decode() for value in item.values), item.expires, strict=True))
 
-        return [[item.is_unsent, pairs(item)] for item in self.copy.get_many(keys)]
+        return [[item.is_unsent, pairs(item)] for item in self.items.get_many(keys)]
 
     def lists(self):
         """The state of each open copy."""
@@ -202,23 +256,23 @@ class Application:
         return {key: state(copy.status) for key, copy in self.copies.items()}
 
     def expires(self, key):
-        return self.copy.get(key).expires
+        return self.items.get(key).expires
 
     def removeReceipts(self, seconds):
         return LocalCopy.remove_receipts(self.partition, unused_for=seconds)
 
     def revert(self, key):
-        self.copy.revert(key)
+        self.items.revert(key)
 
     def acceptStore(self):
         self.copy.accept_store()
 
     def entries(self):
-        return {key: sorted(value.decode() for value in item.values) for key, item in self.copy.entries()}
+        return {key: texts_of(item) for key, item in self.items.entries()}
 
     def status(self):
         status = self.copy.status
-        refused = {key: error.code for key, error in status.refused.items()}
+        refused = {sort_key: code for _, sort_key, code in self.refused()}
         error = status.error and status.error.code
         return {
             "live": status.live,
@@ -229,6 +283,85 @@ class Application:
             "error": error,
             "message": status.error and status.error.message,
         }
+
+    def refused(self):
+        refusals = self.copy.status.refused.items()
+        return sorted([*(key if isinstance(key, tuple) else (self.scope, key)), error.code] for key, error in refusals)
+
+    def partitions(self):
+        return self.copy.partitions()
+
+    def everything(self):
+        listings = {each: self.copy.partition(each).entries() for each in self.copy.partitions()}
+        return {each: {key: texts_of(item) for key, item in entries} for each, entries in listings.items()}
+
+    def setInclude(self, suffixes):
+        self.copy.set_include(ending_with(suffixes))
+
+    def move(self, source, target):
+        self.copy.move(source, target)
+
+    def query(self, index, bounds, after=None):
+        entries = self.copy.index(index).entries(**bounds, after=after)
+        if entries:
+            self.last_entry = entries[-1]
+        return [
+            [each.key, each.partition_key, each.sort_key, texts_of(each.item), each.item.is_unsent] for each in entries
+        ]
+
+    def queryNext(self, index, bounds):
+        return self.query(index, bounds, self.last_entry)
+
+    def countIndex(self, index, bounds):
+        return self.copy.index(index).count(**bounds)
+
+    def keyCalls(self):
+        return self.key_calls
+
+    def indexErrors(self):
+        return self.index_errors
+
+    def takeChanged(self):
+        taken = sorted(self.changed_pairs)
+        self.changed_pairs = set()
+        return taken
+
+    def openFeed(self, name, bucket, prefix, include):
+        source = self.connect(name, bucket).prefix(prefix)
+        self.feed = ChangeFeed.open(source, self.folder / "feed", include=ending_with(include))
+
+    def feedRead(self, limit):
+        self.feed.local_copy.sync()
+        self.delivered = self.feed.read(limit, timeout=0)
+        return [[each.item.partition_key, each.item.sort_key, texts_of(each.item)] for each in self.delivered]
+
+    def feedAck(self):
+        if self.delivered:
+            self.feed.acknowledge(self.delivered[-1])
+
+    def createRing(self, prefix):
+        return KeyRing.create(self.bucket, prefix).secret
+
+    def openRing(self, prefix, secret):
+        return KeyRing.open(self.bucket, prefix, secret).secret
+
+    def newSecret(self):
+        return KeyRing.new_secret()
+
+    def ring(self, method, *arguments):
+        return getattr(self.key_ring, method.replace("Secret", "_secret"))(*arguments)
+
+    def discardUnreadable(self, key):
+        self.items.discard_unreadable(key)
+
+    def suspend(self):
+        self.copy.suspend()
+
+    def resume(self):
+        self.copy.resume()
+
+    def networkChanged(self):
+        self.copy.network_changed()
 
     def observed(self):
         return {"merges": self.merges, "changed": sorted(self.changed), "errors": sorted(self.errors)}
@@ -262,10 +395,10 @@ def main(page_url: str) -> None:
             return Credentials(*json.load(answer).values())
 
     application = Application(Path.cwd(), fetch_credentials)
+    logging.getLogger("troupe_k2v").addFilter(application.is_unexpected)
     for line in sys.stdin:
         print(json.dumps(application.run(*json.loads(line))), flush=True)
 
 
-logging.getLogger("troupe_k2v").addFilter(lambda record: "`merge`" not in record.msg)
 if __name__ == "__main__":
     main(sys.argv[1])

@@ -22,6 +22,8 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
+from troupe_k2v._copy import _native
+
 from .. import catalogue, prefix_run, random_run
 from ..store import User
 from . import audit, clock, dishonest_scenarios, encrypted, python_device
@@ -97,7 +99,7 @@ def run(browser: Browser, folder: Path, trial, arguments: list, is_encrypted: bo
 if __name__ == "__main__":
     status = 0
     try:
-        main(*sys.argv[1:])
+        _native.attached(lambda: main(*sys.argv[1:]))
     except BaseException:
         traceback.print_exc()
         status = 1

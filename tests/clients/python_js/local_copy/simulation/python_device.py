@@ -2,21 +2,23 @@
 
 import asyncio
 import logging
-import sqlite3
-import sys
+import random
 import time
 from pathlib import Path
-from types import SimpleNamespace
 
 from troupe_k2v import Credentials, _blocking, _effects, _http
+from troupe_k2v._copy import driver, process
 
 from .. import device as application
 from ..devices import CREDENTIALS, PythonDevice
 from . import clock
+from .disk import Disk
 from .network import Exchange
 
 
 class SimulatedPython(PythonDevice):
+    disk: Disk
+    """All devices share it."""
     is_full = False
 
     def new_tab(self) -> "Tab":
@@ -29,13 +31,14 @@ class SimulatedPython(PythonDevice):
 
         results = []
         clock.Thread(lambda: results.append(tab.application.run(name, arguments)), process=tab).start().join()
+        self.disk.check_durable()
         return results[0]
 
     def kill(self, tab: "Tab") -> None:
         tab.kill()
 
     def cut_power(self) -> None:
-        """`Database` checks that each commit is durable."""
+        """`Disk` checks that each commit is durable."""
         self.restart()
 
     def freeze(self, tab: "Tab", after_turns: float = 0) -> None:
@@ -49,7 +52,7 @@ class Tab(clock.Process):
     def __init__(self, device: SimulatedPython) -> None:
         super().__init__()
         self.device = device
-        self.databases: list[Database] = []
+        self.handles = []
         self.exchanges: list[Exchange] = []
         self.application = application.Application(
             Path(device.folder), lambda name: Credentials(*CREDENTIALS[name]().values())
@@ -57,47 +60,21 @@ class Tab(clock.Process):
 
     def kill(self) -> None:
         super().kill()
-        for database in self.databases:
-            database.close()
+        for handle in self.handles:
+            handle.disown(closes_files=True)
+        self.device.disk.check_durable()
         for exchange in self.exchanges:
             exchange.is_closed = True
 
 
-class Database(sqlite3.Connection):
-    """It flushes nothing, may be full, and releases its locks when its process is killed."""
+class OpenFiles(dict):
+    """Stands for the client's list of the local copies in a process, and gives each to its tab."""
 
-    def __init__(self, *arguments, **options) -> None:
-        super().__init__(*arguments, **options)
-        self._is_durable = False
-        self._empties_disk_cache = False
-        self._needs_room = True
-        self._changes_before = 0
-        self._process = clock.current_thread().process
-        if isinstance(self._process, Tab):
-            self._process.databases.append(self)
+    def __setitem__(self, handle, _) -> None:
+        clock.current_thread().process.handles.append(handle)
 
-    def execute(self, statement: str, *parameters):
-        if statement == "PRAGMA fullfsync = ON":
-            self._empties_disk_cache = True
-        if statement == "PRAGMA synchronous = EXTRA":
-            self._is_durable = True
-            super().execute("PRAGMA journal_mode = MEMORY")
-            statement = "PRAGMA synchronous = OFF"
-        if statement.startswith("PRAGMA journal_mode"):
-            self._needs_room = not statement.endswith("MEMORY")
-        if statement.startswith("BEGIN"):
-            self._changes_before = self.total_changes
-        if statement == "COMMIT" and self.total_changes > self._changes_before:
-            self._check_commit()
-        return super().execute(statement, *parameters)
-
-    def _check_commit(self) -> None:
-        assert self._is_durable, "a power cut could undo this commit"
-        assert self._empties_disk_cache, "a power cut could undo this commit on a Mac"
-        if self._process.device.is_full and self._needs_room:
-            error = sqlite3.OperationalError("database or disk is full")
-            error.sqlite_errorcode = sqlite3.SQLITE_FULL
-            raise error
+    def __delitem__(self, handle) -> None:
+        clock.current_thread().process.handles.remove(handle)
 
 
 class Connection:
@@ -167,13 +144,17 @@ def install() -> None:
         """The blocking client would wait for the future with a real lock."""
         clock.block(effect.future.done)
 
-    copy_modules = [module for name, module in sys.modules.items() if name.startswith("troupe_k2v._copy.")]
-    clock.install([*copy_modules, _effects, application])
+    clock.install([driver, _effects, application])
     logging.getLogger().addHandler(FailOnLog())
+    logging.getLogger("troupe_k2v").addFilter(
+        lambda record: clock.current_thread().process.application.is_unexpected(record)
+    )
 
     _blocking._join = join
     _http.Pool.acquire = acquire
     _http.Pool.release = lambda _, connection: connection.__exit__()
-    sys.modules["troupe_k2v._copy.disk"].sqlite3 = SimpleNamespace(
-        **vars(sqlite3) | {"connect": lambda *given, **options: sqlite3.connect(*given, **options, factory=Database)}
-    )
+    driver.new_seed = lambda: random.randbytes(32)
+    process.OPEN_FILES = OpenFiles()
+    # A test opens a device's file only between the device's transactions.
+    process.guard_against_sqlite3 = lambda: None
+    SimulatedPython.disk = Disk(lambda: clock.current_thread().process.device.is_full)

@@ -61,7 +61,7 @@ const changes = {
   },
 }
 
-/** As `merge` of twin_scenarios.py. */
+/** As `merge` of client/local_copy/src/simulation.rs. */
 function merge(base, local, remote) {
   const letters = [base, local, remote].map((side) => (side.isUnknown ? '?' : side.text() ?? '-'))
   const digest = letters.reduce((sum, letter, at) => sum + (at + 1) * letter.charCodeAt(0), 0) % 7

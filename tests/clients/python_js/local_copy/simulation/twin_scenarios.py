@@ -1,4 +1,4 @@
-"""Differential tests: the Python and JavaScript implementations get the same random cases, and must agree.
+"""Differential tests: the Rust and JavaScript implementations get the same random cases, and must agree.
 
 The other scenarios specify the correct behaviour. These tests find a bug in either implementation even if it needs a
 combination of features that no scenario covers.
@@ -10,13 +10,9 @@ import random
 import re
 import time
 from collections import Counter
-from dataclasses import replace
 from functools import cache
-from types import SimpleNamespace
 
-from troupe_k2v._copy.position import Position
-from troupe_k2v._copy.receipt import Receipt
-from troupe_k2v._copy.record import ABSENT, Edit, ItemWrite, Read, Record, RemoteItem, encoded
+from troupe_k2v._copy import _native
 
 from ..catalogue import with_both_kinds
 from ..devices import Device
@@ -24,7 +20,8 @@ from ..store import User
 from . import clock
 from .model import unix_time
 
-VALUES = [encoded(letter.encode()) for letter in "abc"]
+ABSENT = "absent"
+VALUES = [base64.b64encode(letter.encode()).decode() for letter in "abc"]
 EXPIRIES = [None, None, 10, 20]
 TIMES = [0, 0, 10, 15, 30]
 
@@ -47,37 +44,29 @@ def both_languages_move_a_position_alike(_: User, __, javascript) -> None:
     cases = []
     for _ in range(400):
         cursor, before_batch, newest = random.choices([None, "one", "two"], k=3)
-        position = Position(cursor, before_batch, newest, random.sample(["two", "stamp"], random.randrange(3)))
-        case = {"before": plain(position), "name": random.choice(["see", "advance", "rewind"])}
-        event_id = random.choice([position.event_id or "one", "three"])
-        is_ready = random.random() < 0.5
+        stamps = random.sample(["two", "stamp"], random.randrange(3))
+        position = {"cursor": cursor, "before_batch": before_batch, "newest": newest, "stamps": stamps}
+        current = in_rust("position", {"before": position, "name": "unchanged", "parameters": [None, False]})
+        parameters = [random.choice([current["event_id"] or "one", "three"]), random.random() < 0.5]
 
-        match case["name"]:
-            case "see":
-                position.see(event_id)
-            case "advance":
-                position.advance(event_id, is_ready=is_ready)
-            case "rewind":
-                position.rewind()
-        cases.append(
-            ({**case, "parameters": [event_id, is_ready]}, plain({**vars(position), "event_id": position.event_id}))
-        )
+        case = {"before": position, "name": random.choice(["see", "advance", "rewind"]), "parameters": parameters}
+        cases.append((plain(case), plain(in_rust("position", case))))
     assert_agree(javascript(), "position", cases)
 
 
 @with_both_kinds
 def both_languages_read_a_receipt_alike_and_take_a_malformed_one_for_none(_: User, __, javascript) -> None:
-    sound = Receipt("id", 7, 1000, {"instance": 3}, [2], ["key"], 2000)
-    fields = json.loads(sound.encode())
+    sound = receipt_of("id", 7, 1000, {"instance": 3}, [2]) | {"wants": ["key"], "wait_ms": 2000}
+    encoded = base64.b64decode(in_rust("encoded_receipt", sound))
+    fields = json.loads(encoded)
     damaged = [{**fields, name: None} for name in fields if name != "batch"]
     damaged += [{**fields, "instances": [7]}, {**fields, "number": float("inf")}, [], 7, None]
 
-    texts = [sound.encode(), b"\xff", *(json.dumps(each).encode() for each in damaged)]
-    receipts = [Receipt.of(SimpleNamespace(values=[text])) for text in texts]
-    assert receipts == [sound] + [Receipt()] * (len(texts) - 1)
-    assert_agree(
-        javascript(), "receipt", [(encoded(text), plain(each)) for text, each in zip(texts, receipts, strict=True)]
-    )
+    texts = [encoded, b"\xff", *(json.dumps(each).encode() for each in damaged)]
+    values = [base64.b64encode(text).decode() for text in texts]
+    receipts = [in_rust("receipt", value) for value in values]
+    assert receipts == [sound] + [receipt_of()] * (len(texts) - 1)
+    assert_agree(javascript(), "receipt", [*zip(values, map(plain, receipts), strict=True)])
 
 
 @with_both_kinds
@@ -92,21 +81,20 @@ def both_languages_live_through_the_same_days_alike(user: User, *kinds) -> None:
 
 
 def assert_agree(device: Device, rule: str, cases: list[tuple[object, object]]) -> None:
-    """Each case comes with Python's result."""
+    """Each case comes with Rust's result."""
     results = device.browser.ask("rules", name=rule, cases=[case for case, _ in cases])
     for (case, expected), result in zip(cases, results, strict=True):
-        assert filled(result) == filled(expected), f"{case}\nPython:     {expected}\nJavaScript: {result}"
+        assert filled(result) == filled(expected), f"{case}\nRust:       {expected}\nJavaScript: {result}"
+
+
+def in_rust(rule: str, case: object):
+    return json.loads(_native.rules(rule, json.dumps(case)))
 
 
 def plain(value):
     """As JSON with JavaScript's names. It leaves out fields that are `None`."""
-    if isinstance(value, Receipt):
-        value = {**vars(value), "instances": [*value.instances.items()]}
-    elif isinstance(value, Record | Position):
-        value = vars(value)
-    elif isinstance(value, Edit | ItemWrite | Read | RemoteItem):
-        value = value._asdict()
-
+    if isinstance(value, dict) and "instances" in value:
+        value = value | {"instances": [*value["instances"].items()]}
     if isinstance(value, dict):
         return {camel_case(name): plain(each) for name, each in value.items() if each is not None or name == "expires"}
     return [plain(each) for each in value] if isinstance(value, list | tuple) else value
@@ -122,66 +110,68 @@ def camel_case(name: str) -> str:
     return re.sub("_(.)", lambda match: match[1].upper(), name)
 
 
-def merge(base, local, remote):
-    """Its result depends on each side, and may be a deletion or a failure."""
-    letters = [base64.b64decode(side[0]) if side else b"?" if side is None else b"-" for side in (base, local, remote)]
-    digest = sum((at + 1) * letter[0] for at, letter in enumerate(letters)) % 7
-    if digest == 6:
-        raise ValueError("this merge fails")
-    return [encoded(b"abcde"[digest : digest + 1])] if digest < 5 else []
+def case_of(before: dict, name: str, *parameters) -> tuple[dict, dict, dict]:
+    """Returns the case, and Rust's result: the new record, and the properties that are derived from it."""
+    case = {"before": before, "now": random.choice(TIMES), "name": name, "parameters": parameters}
+    return case, *in_rust("record", case)
 
 
-def case_of(before: Record, after: Record, name: str, *parameters) -> tuple[dict, dict]:
-    now = random.choice(TIMES)
-    derived = {name: getattr(after, name) for name in ("differs", "is_unsent", "is_sendable", "unmerged", "growth")}
-    derived["shown"] = after.shown(now)
-    derived["expiries"] = [after.expiry_of(value) for value in after.local]
-    derived["next_write"] = after.next_write() if can_write(after) else None
-    case = {"before": plain(before), "now": now, "name": name, "parameters": plain(parameters)}
-    return case, plain(vars(after) | derived)
+def for_javascript(case: dict, record: dict, derived: dict) -> tuple[dict, dict]:
+    return plain(case), plain(record | derived)
 
 
-def can_write(record: Record) -> bool:
-    """After a write to siblings, the copy first receives their new tokens."""
-    return record.differs and (len(record.base) < 2 or bool(record.tokens))
+def receipt_of(batch: str = "", number: int = 0, time: int = 0, instances: dict | None = None, left=()) -> dict:
+    fields = {"batch": batch, "number": number, "time": time, "instances": instances or {}, "left": [*left]}
+    return fields | {"wants": [], "wait_ms": 0, "cancels": ""}
 
 
-def remote_item(*likely: list[str]) -> RemoteItem:
+def remote_item(*likely: list[str]) -> dict:
     values = random.choice([*likely, *(sorted(random.sample(VALUES, size)) for size in (0, 1, 1, 1, 2, 3))])
     tokens = [f"token of {value}" for value in values if len(values) > 1]
     etag = random.choice(["one", "two"]) if values else ABSENT
-    return RemoteItem(values, random.choices(EXPIRIES, k=len(values)), etag, tokens)
+    return {"values": values, "expires": random.choices(EXPIRIES, k=len(values)), "etag": etag, "tokens": tokens}
 
 
 def receipt_case() -> tuple[dict, dict]:
     """A record from a backup meets a receipt. Either may be as full as its limits allow."""
     numbers = sorted(random.sample(range(1, 13), random.choice([1, 2, 3, 7, 8])))
     edits = [
-        Edit(f"instance{at}", number, random.sample(VALUES, random.randrange(2))) for at, number in enumerate(numbers)
+        {"instance": f"instance{at}", "number": number, "values": random.sample(VALUES, random.randrange(2))}
+        for at, number in enumerate(numbers)
     ]
-    edits[-1] = edits[-1]._replace(values=None)
+    edits[-1]["values"] = None
     local = random.sample(VALUES, random.randrange(2))
-    forgotten = VALUES[:1] if random.random() < 0.1 else []
-    etag = random.choice(["one", ABSENT])
-    record = Record("key", local, local, random.choice(EXPIRIES), etag=etag, forgotten=forgotten, since=7, edits=edits)
-    record = replace(record, is_inherited=random.random() < 0.5, maybe_sent=local if random.random() < 0.1 else [])
+    record = {
+        "key": "key",
+        "local": local,
+        "own": local,
+        "expires": random.choice(EXPIRIES),
+        "etag": random.choice(["one", ABSENT]),
+        "forgotten": VALUES[:1] if random.random() < 0.1 else [],
+        "since": 7,
+        "edits": edits,
+        "is_inherited": random.random() < 0.5,
+        "maybe_sent": local if random.random() < 0.1 else [],
+    }
 
-    instances = {edit.instance: edit.number + random.randint(-1, 1) for edit in edits if random.random() < 0.5}
+    instances = {edit["instance"]: edit["number"] + random.randint(-1, 1) for edit in edits if random.random() < 0.5}
     for number in range(random.choice([0, 31, 32]) - len(instances)):
         instances[f"later{number}"] = 9 + number
     left = sorted(random.sample(range(1, random.choice([7, 12])), random.choice([0, 0, 4, 5])))
-    receipt = Receipt("id", 1, 1, instances, left) if random.random() < 0.9 else Receipt()
+    receipt = receipt_of("id", 1, 1, instances, left) if random.random() < 0.9 else receipt_of()
 
-    item = remote_item()
     last_edit = random.choice([*numbers, 99, 99])
-    return case_of(record, receipt.account_for(record, item, last_edit), "accountFor", receipt, item, last_edit)
+    return for_javascript(*case_of(record, "accountFor", receipt, remote_item(), last_edit))
 
 
 class RecordWalk:
-    """One record's life. The steps are those that a copy can take, and each returns its case, if it is one."""
+    """One record's life. The steps are those that a copy can take, and each returns its case, if it is one.
+
+    The record lacks the fields that have their defaults.
+    """
 
     def __init__(self) -> None:
-        self.record = Record("kéy")
+        self.record = {"key": "kéy", "local": [], "base": []}
         self.write = None
         self.edits = 0
         self.instances = random.choice([1, 3, 50])
@@ -195,68 +185,65 @@ class RecordWalk:
     def edit(self):
         parameters = random.sample(VALUES, random.choice([0, 1, 1, 1])), self.next_edit(), random.choice(TIMES)
         is_update, has_merge = random.choices([False, True], k=2)
-        after = self.record.edited(*parameters, is_update=is_update, has_merge=has_merge)
-        return self.take(after, "edited", *parameters, is_update, has_merge)
+        return self.take("edited", *parameters, is_update, has_merge)
 
     def edit_concurrently(self):
-        seen = remote_item()
-        read = Read(seen.values, seen.expires, 0) if random.random() < 0.8 else Read(None, [], 0)
+        seen = remote_item() if random.random() < 0.8 else {"values": None, "expires": []}
+        read = {"values": seen["values"], "expires": seen["expires"], "revision": 0}
         values, edit, now = random.sample(VALUES, random.choice([0, 1, 1])), self.next_edit(), random.choice(TIMES)
         has_merge = random.random() < 0.5
-        outcome = self.record.merged_edit(read, values, now, merge if has_merge else None)
-        after = self.record.edited_concurrently(outcome, edit, now, has_merge=has_merge) if outcome else self.record
-        return self.take(after, "editedConcurrently", read, values, edit, now, has_merge)
+        return self.take("editedConcurrently", read, values, edit, now, has_merge)
 
     def revert(self):
-        parameters = self.next_edit(), random.choice([None, "AccessDenied", "QuotaExceeded"])
-        return self.take(self.record.reverted(*parameters), "reverted", *parameters)
+        return self.take("reverted", self.next_edit(), random.choice([None, "AccessDenied", "QuotaExceeded"]))
 
     def doubt(self) -> None:
         """As after a restore of the device."""
-        if self.record.differs and not self.record.is_sent:
-            self.record = replace(self.record, is_in_doubt=True)
+        if self.derived()["differs"] and not self.record.get("is_sent"):
+            self.record |= {"is_in_doubt": True}
 
     def lose_base(self):
-        return self.take(self.record.without_base(), "withoutBase")
+        return self.take("withoutBase")
 
     def receive(self):
         record = self.record
-        if record.is_sent:
+        if record.get("is_sent"):
             return self.send()
-        item = remote_item(record.base, record.local, record.forgotten or record.maybe_sent)
+        item = remote_item(record["base"], record["local"], record.get("forgotten") or record.get("maybe_sent", []))
         has_merge = random.random() < 0.4
-        replaced = [value for value in item.values if not record.base and random.random() < 0.4]
+        replaced = [value for value in item["values"] if not record["base"] and random.random() < 0.4]
         may_be_sent = random.random() < 0.1
-        after = record.received(item, merge if has_merge else None, replaced, may_be_sent=may_be_sent)
-        return self.take(after, "received", item, has_merge, replaced, may_be_sent)
+        return self.take("received", item, has_merge, replaced, may_be_sent)
 
     def send(self):
         """Begins a batch, or ends it. An abandoned one may still be applied later."""
-        record = self.record
         if self.write and random.random() < 0.5:
             write = self.write
             self.write = None
-            case = self.take(record.confirmed(write), "confirmed", write)
-            self.record = replace(self.record, is_sent=False)
+            case = self.take("confirmed", write)
+            self.record |= {"is_sent": False}
             return case
 
-        if record.is_sent:
-            self.record = replace(record, is_sent=False, was_tried=True, maybe_sent=self.write.values)
-        elif record.is_sendable and can_write(record):
-            self.write = record.next_write()
-            self.record = replace(record, is_sent=True, maybe_sent=[])
+        if self.record.get("is_sent"):
+            self.record |= {"is_sent": False, "was_tried": True, "maybe_sent": self.write["values"]}
+        elif (derived := self.derived())["is_sendable"] and derived["next_write"]:
+            self.write = derived["next_write"]
+            self.record |= {"is_sent": True, "maybe_sent": []}
         return None
 
-    def next_edit(self) -> Edit:
+    def next_edit(self) -> dict:
         self.edits += 1
-        return Edit(f"instance{random.randrange(self.instances)}", self.edits)
+        return {"instance": f"instance{random.randrange(self.instances)}", "number": self.edits, "values": None}
 
-    def take(self, after: Record, name: str, *parameters):
-        case = case_of(self.record, after, name, *parameters)
+    def derived(self) -> dict:
+        return case_of(self.record, "unchanged")[2]
+
+    def take(self, name: str, *parameters):
+        case, after, derived = case_of(self.record, name, *parameters)
         # As a step stores it.
-        settled = {} if after.is_unsent else {"own": [], "is_in_doubt": False, "expects_merge": False, "edits": []}
-        self.record = replace(after, **settled)
-        return case
+        settled = {} if derived["is_unsent"] else {"own": [], "is_in_doubt": False, "expects_merge": False, "edits": []}
+        self.record = after | settled
+        return for_javascript(case, after, derived)
 
 
 class Days:

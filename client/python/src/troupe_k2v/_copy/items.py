@@ -1,10 +1,27 @@
-"""The `base` that the application's `merge` function receives."""
+"""The items that a local copy returns, and the `base` that the application's `merge` function receives."""
 
-from dataclasses import dataclass
-from typing import NoReturn
+from dataclasses import dataclass, field
+from typing import NoReturn, TypeAlias
 
 from .._errors import Conflict
 from .._items import Content
+
+Basis: TypeAlias = tuple[tuple[bytes, ...], tuple[float | None, ...], int]
+"""What an edit replaces: the values that the application has seen, their expiries, and the revision of that read."""
+
+
+@dataclass(frozen=True)
+class LocalItem(Content):
+    """An item as a `LocalCopy` sees it, including local edits.
+
+    After a conflict that no `merge` function resolved, the item has several values until it is set again.
+    """
+
+    is_unsent: bool
+    """Whether the item has a local edit that the server has not confirmed."""
+    _revision: int = field(default=0, kw_only=True, repr=False, compare=False)
+    _edited: Basis | None = field(default=None, kw_only=True, repr=False, compare=False)
+    """The result of the last edit that was based on this item, which the next such edit replaces."""
 
 
 @dataclass(frozen=True)
