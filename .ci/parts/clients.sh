@@ -112,6 +112,8 @@ javascript_client() {
         export DENO_DIR=$scratch/deno DENO_NO_UPDATE_CHECK=1 NO_COLOR=1
         find "$root"/{client/javascript,examples/notes,tests/clients/python_js} \( -name node_modules -o -name dist \) -prune \
             -o -name '*.[jt]s' -exec deno fmt --check --config "$root/client/javascript/deno.json" {} +
+        # These examples need `node:sqlite`, which Node.js 20 lacks.
+        try_examples docs/how-to/queries.md mjs deno run --no-check --allow-env --allow-net --allow-read --allow-write
         suites+=(
             "deno test --no-check --allow-env --allow-net --allow-read --reporter=dot $tests/*.test.js"
             "deno run --no-check --allow-env --allow-net --allow-read --allow-run $tests/behaviours.js"

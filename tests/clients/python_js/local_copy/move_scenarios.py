@@ -1,7 +1,6 @@
 """Scenarios for `move`, which must never lose its record."""
 
 import itertools
-import time
 
 from .catalogue import for_each_kind
 from .devices import Device
@@ -67,25 +66,6 @@ def a_move_between_partitions_outlasts_a_fault_and_a_kill_at_each_write(user: Us
         device.link.releases_after_cancelling = True
         device.link.set_up(True)
         assert device.sync() == user.everything()
-        assert holders(user, value) == [[target.key, value]]
-
-
-@for_each_kind
-def a_move_outlasts_a_kill_at_any_moment(user: User, kind) -> None:
-    source, target = user.album("2025"), user.album("2024")
-    device = kind(prefix=user.prefix, include=["2025"])
-    for moment in range(12):
-        value = f"{moment}"
-        source.set(value, value)
-        device.sync()
-        device.call("move", [source.key, value], [target.key, value])
-        time.sleep(moment * 0.01)
-        device.link.set_up(False)
-        device.restart()
-        assert holders(user, value)
-
-        device.link.set_up(True)
-        device.sync()
         assert holders(user, value) == [[target.key, value]]
 
 

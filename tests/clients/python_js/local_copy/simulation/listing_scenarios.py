@@ -4,6 +4,7 @@ import time
 
 from ..catalogue import for_each_kind
 from ..devices import CREDENTIALS
+from ..move_scenarios import holders
 from ..prefix_scenarios import await_everything
 from ..store import User, wait_until
 from .model import unix_time
@@ -86,6 +87,25 @@ def a_tag_is_right_whenever_the_server_is_rolled_back(user: User, kind) -> None:
         device.restart()
         device.link.set_up(True)
         assert device.sync() == user.everything(), moment
+
+
+@for_each_kind
+def a_move_outlasts_a_kill_at_any_moment(user: User, kind) -> None:
+    source, target = user.album("2025"), user.album("2024")
+    device = kind(prefix=user.prefix, include=["2025"])
+    for moment in range(12):
+        value = f"{moment}"
+        source.set(value, value)
+        device.sync()
+        device.call("move", [source.key, value], [target.key, value])
+        time.sleep(moment * 0.01)
+        device.link.set_up(False)
+        device.restart()
+        assert holders(user, value)
+
+        device.link.set_up(True)
+        device.sync()
+        assert holders(user, value) == [[target.key, value]]
 
 
 @for_each_kind
