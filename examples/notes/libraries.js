@@ -2,5 +2,6 @@
 // /libraries.js. The page's own files need no build.
 
 export * from 'troupe-k2v'
+export * from 'troupe-k2v/encryption'
 export * from 'troupe-k2v/local-copy'
 export * as Y from 'yjs'

@@ -1,6 +1,8 @@
 // Access control for notebooks. A notebook is named `OWNER/TITLE`, and its members get temporary
 // credentials for the prefix `notebooks/OWNER/TITLE/`. User names and titles cannot contain a
-// slash, so no notebook's prefix begins with the prefix of another notebook.
+// slash, so no notebook's prefix begins with the prefix of another notebook. A user also gets
+// credentials for all own notebooks, `notebooks/USER/`, and for `encrypted/USER/`, whose notebooks
+// the backend does not know.
 //
 // All notes of a notebook are in one partition, because its members edit the same texts. Any member
 // with write access can therefore change or delete any note, and the author of a note cannot be
@@ -28,12 +30,15 @@ import { Bucket, NEVER, PreconditionFailed } from 'troupe-k2v'
 const CREDENTIALS_SECONDS = 600
 /**
  * The rate limits of each user, across all notebooks. While a user types, the page sends the whole
- * note about five times per second, in base64, and each device receives it. For a note of 30 kB and
- * two devices, that is 600 kB/s.
+ * note about five times per second, in base64, and each device receives it. For a text of 30 kB,
+ * which is stored in 70 kB, and two devices, that is 1.4 MB/s.
  */
-const RATES = { requestsPerSecond: 50, bytesPerSecond: 2_000_000 }
-const NOTEBOOK_BYTES_MAX = 200_000
-/** The maximum number of notebooks that a user can own, which limits the user's storage. */
+const RATES = { requestsPerSecond: 50, bytesPerSecond: 5_000_000 }
+/** The size up to which a guest can fill a notebook. */
+const NOTEBOOK_BYTES_MAX = 500_000
+/** The size up to which a user can fill each scope. */
+const SCOPE_BYTES_MAX = 20_000_000
+/** The maximum number of notebooks that a user can own, which limits what guests can store. */
 const NOTEBOOKS_MAX = 50
 /**
  * The maximum number of notebooks that a user can ever create. This limits the number of ended
@@ -42,6 +47,8 @@ const NOTEBOOKS_MAX = 50
 const NOTEBOOKS_EVER_MAX = 1000
 
 const ENDED = { state: 'ended' }
+/** The first part of each prefix that belongs to one user. */
+const SCOPES = ['notebooks', 'encrypted']
 
 const kv = Bucket.fromEnv()
 const access = kv.partition('access')
@@ -85,20 +92,20 @@ async function account(user) {
   return { user, notebooks, invitations }
 }
 
-async function credentials(user, { owner, title, forUser = user }) {
+async function credentials(user, { scope, owner, title, forUser = user }) {
   // A page starts with the local copies of the previous user. Their unsent edits must not be sent
   // with the credentials of a different user.
   if (forUser !== user) throw new Refusal(403, 'Another user is signed in.')
 
-  const notebook = nameOf(owner, title)
-  const policy = {
-    prefix: `notebooks/${notebook}/`,
-    // Troupe identifies the user by the subject: for rate limits, in the console, and for
-    // revocation.
-    subject: user,
-    expiresIn: CREDENTIALS_SECONDS,
-    ...RATES,
+  // Troupe identifies the user by the subject: for rate limits, in the console, and for revocation.
+  const limits = { subject: user, expiresIn: CREDENTIALS_SECONDS, ...RATES }
+  if (SCOPES.includes(scope)) {
+    const prefix = `${scope}/${user}/`
+    return kv.delegate({ ...limits, prefix, write: true, storedBytes: SCOPE_BYTES_MAX })
   }
+
+  const notebook = nameOf(owner, title)
+  const policy = { ...limits, prefix: `notebooks/${notebook}/` }
   // Issue the credentials before checking the membership. If the share ends concurrently, either
   // the check fails or the revocation covers these credentials.
   const toRead = await kv.delegate(policy)
@@ -188,8 +195,7 @@ async function deleteNotebook(user, { title }) {
   for (const [guest] of await sharesUnder(`guest/${notebook}/`)) await endShare(notebook, guest)
   await kv.revoke({ subject: user })
 
-  // All credentials for the notebook are revoked now. This call also deletes writes that are still
-  // in flight.
+  // The guests' credentials are revoked now. This call also deletes writes that are still in flight.
   await kv.deletePartitions(`notebooks/${notebook}/`)
 
   // End the owner's share last. Until all steps have succeeded, the owner still sees the notebook

@@ -46,15 +46,14 @@ async function reasonOf(response) {
 }
 
 /**
- * Returns the partition that contains a notebook's notes, without making a request. The client
- * fetches credentials from the backend whenever it has no valid credentials.
+ * Returns a client whose credentials cover `access`, which is a `scope` or the `owner` and `title`
+ * of a notebook. The client fetches credentials whenever it has no valid credentials.
  */
-export function partitionOf(user, owner, title) {
-  const kv = new Bucket({
+export function bucketFor(user, access) {
+  return new Bucket({
     bucket: 'notes',
     endpoints: location.origin,
-    credentials: ({ signal }) => call('credentials', { owner, title, forUser: user }, signal),
+    credentials: ({ signal }) => call('credentials', { ...access, forUser: user }, signal),
     deadlineSeconds: DEADLINE_SECONDS,
   })
-  return kv.partition(`notebooks/${owner}/${title}/notes`)
 }

@@ -1,43 +1,47 @@
-// Shows the notes of a `LocalCopy` as cards. Each item is a Yjs document with the texts `title`,
+// Shows one partition of a local copy as cards. Each item has a Yjs document with the texts `title`,
 // `body` and `trash`. The text `trash` is non-empty while the note is in the trash, so that moving
 // a note to the trash merges like any other edit.
 
-import { partitionOf } from './backend.js'
 import { Field } from './field.js'
-import { LocalCopy, Y } from './libraries.js'
+import { DELETE, Y } from './libraries.js'
 import { mergeValues, Unreadable } from './sandbox.js'
 
 const HUES = [90, 150, 240, 20, 300]
 
+/** Merges concurrent edits. A deleted note has no values, so an edit wins over a deletion. */
+export async function mergeNotes(_base, local, remote) {
+  const values = [...local.values, ...remote.values]
+  return values.length > 0 ? (await mergeValues(values)).value : DELETE
+}
+
 export class Notebook {
   /** The error of the last failed attempt to read or write the notes on this device, if any. */
   error
-  /** Whether the local copy has caught up with the server at least once since the page opened. */
-  hasBeenLive = false
-  #element
+  element = document.createElement('section')
+  #copy
+  #partitionKey
+  #notes
   #cards = new Map()
+  /** The notebooks that a note can move to, as pairs of a label and a partition key. */
+  #targets = []
   /** The ids of the notes that are queued for `#reconcile`. */
   #scheduled = new Set()
   #lastTask = Promise.resolve()
   #onChange
 
-  static async open(user, name, mayWrite, onChange) {
-    // A deleted note has no values, so an edit wins over a deletion.
-    const merge = (_base, local, remote) => mergeValues([...local.values, ...remote.values])
-    // Only a writer gets a merge function, because a local copy writes the merged value back.
-    const options = mayWrite ? { user, merge } : { user }
-    const copy = await LocalCopy.open(partitionOf(user, ...name.split('/')), options)
-    return new Notebook(copy, mayWrite, onChange)
-  }
-
-  constructor(copy, mayWrite, onChange) {
-    this.copy = copy
+  constructor(copy, partitionKey, mayWrite, onChange) {
     this.mayWrite = mayWrite
+    this.#copy = copy
+    this.#partitionKey = partitionKey
+    this.#notes = copy.partition(partitionKey)
     this.#onChange = onChange
+    this.element.classList.toggle('read-only', !mayWrite)
+
     copy.addEventListener('change', ({ keys }) => {
-      this.hasBeenLive ||= copy.status.live
-      if (this.#element) keys.forEach((id) => this.#schedule(id))
-      onChange()
+      for (const [changedKey, id] of keys) if (changedKey === partitionKey) this.#schedule(id)
+    })
+    this.#inTurn(async () => {
+      for (const [id] of await this.#notes.entries({ reverse: true })) this.#schedule(id)
     })
   }
 
@@ -53,18 +57,17 @@ export class Notebook {
     return Math.max(0, ...[...this.#cards.values()].map((card) => card.unsentBytes))
   }
 
-  /**
-   * Returns the element that contains the cards. The first call creates the element and starts to
-   * draw the cards.
-   */
-  show() {
-    if (this.#element) return this.#element
-    this.#element = document.createElement('section')
-    this.#element.classList.toggle('read-only', !this.mayWrite)
+  setTargets(targets) {
+    this.#targets = targets
+    for (const card of this.#cards.values()) card.showTargets(targets)
+  }
+
+  /** Puts the caret into a note, once its card is drawn. */
+  focus(id) {
     this.#inTurn(async () => {
-      for (const [id] of await this.copy.entries({ reverse: true })) this.#schedule(id)
+      await this.#reconcile(id)
+      this.#cards.get(id)?.element.querySelector('textarea').focus()
     })
-    return this.#element
   }
 
   addNote() {
@@ -103,7 +106,7 @@ export class Notebook {
    * writes the card's unsaved edits to the item.
    */
   async #reconcile(id, { discardUnreadable = false } = {}) {
-    const item = await this.copy.get(id)
+    const item = await this.#notes.get(id)
     if (!item.exists && !this.#cards.get(id)?.unsavedEdits) return this.#removeCard(id)
 
     const card = this.#cards.get(id) ?? this.#addCard(id)
@@ -117,11 +120,11 @@ export class Notebook {
     if (isDamaged && !discardUnreadable) {
       // Save the edits that were made before the damage was detected as a second note, so that they
       // are not lost.
-      await this.copy.set(card.spareId, merged)
+      await this.#notes.set(card.spareId, merged.value)
     } else {
       // A change that has arrived since `item` was read goes to `merge`. `set` also sends a note that
       // was held back as `MaybeSent`, which is safe because Yjs never applies an edit twice.
-      await this.copy.set(id, merged, { basedOn: item })
+      await this.#notes.set(id, merged.value, { basedOn: item })
       // Choose a new spare id. The user may edit the second note, so it must not be overwritten if
       // this note is damaged again.
       card.spareId = newId()
@@ -131,9 +134,16 @@ export class Notebook {
   }
 
   async #delete(id) {
-    await this.copy.delete(id)
+    await this.#notes.delete(id)
     this.error = undefined
     this.#removeCard(id)
+  }
+
+  async #move(id, partitionKey) {
+    // Save the latest keystrokes first, so that they move too.
+    await this.#reconcile(id)
+    await this.#copy.move([this.#partitionKey, id], [partitionKey, id])
+    this.error = undefined
   }
 
   #addCard(id) {
@@ -147,11 +157,17 @@ export class Notebook {
     card.element.querySelector('.damage button').onclick = () => {
       this.#inTurn(() => this.#reconcile(id, { discardUnreadable: true }))
     }
+    card.element.querySelector('.move').onchange = ({ target }) => {
+      const partitionKey = target.value
+      target.value = ''
+      this.#inTurn(() => this.#move(id, partitionKey))
+    }
+    card.showTargets(this.#targets)
     this.#cards.set(id, card)
 
-    let older = this.#element.firstElementChild
+    let older = this.element.firstElementChild
     while (older && older.dataset.id > id) older = older.nextElementSibling
-    this.#element.insertBefore(card.element, older)
+    this.element.insertBefore(card.element, older)
     return card
   }
 
@@ -203,14 +219,20 @@ class Card {
     return this.#trash.length > 0
   }
 
-  show(value, { isDamaged, isUnsent }) {
+  showTargets(targets) {
+    const select = this.element.querySelector('.move')
+    select.replaceChildren(select.options[0], ...targets.map((target) => new Option(...target)))
+    select.hidden = targets.length === 0
+  }
+
+  show({ value, update }, { isDamaged, isUnsent }) {
     this.element.classList.toggle('unsent', isUnsent)
     this.unsentBytes = isUnsent ? value.length : 0
     // Do not interrupt a composition. The note is redrawn when the composition ends.
     if (this.#fields.some((field) => field.isComposing)) return
 
     const selections = this.#fields.map((field) => field.selection)
-    Y.applyUpdate(this.#doc, value)
+    Y.applyUpdate(this.#doc, update)
     this.#fields.forEach((field, at) => field.redraw(selections[at]))
 
     // Show the card only now, when it is known whether the note is in the trash.

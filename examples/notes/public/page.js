@@ -1,10 +1,15 @@
-// The user interface around the notes: the list of notebooks, their guests, and the status line.
+// The user interface around the notes: the notebooks, their guests, search, and the status line.
 // The page starts from the state saved in this browser, so only the first visit waits for the
 // network.
+//
+// One local copy holds all of the user's own notebooks, and another all encrypted notebooks. Each
+// notebook of another owner needs its own credentials, and therefore its own local copy.
 
-import { call, isSignedOut, Unreachable } from './backend.js'
-import { LocalCopy } from './libraries.js'
-import { Notebook } from './notebook.js'
+import { bucketFor, call, isSignedOut, Unreachable } from './backend.js'
+import { DELETE, KeyRing, LocalCopy } from './libraries.js'
+import { mergeNotes, Notebook } from './notebook.js'
+import { codeKeyOf, showRecovery } from './recovery.js'
+import { indexes, search, tagsIn } from './search.js'
 
 /** The interval at which a visible page asks the backend for new notebooks and invitations. */
 const REFRESH_MS = 3_000
@@ -12,7 +17,9 @@ const REFRESH_MS = 3_000
  * If an unsent note has at least this size, the status line gives the size as the reason for the
  * delay.
  */
-const LARGE_NOTE_KB = 10
+const LARGE_NOTE_KB = 25
+/** The partitions that the page reads. A guest could create others under a notebook's prefix. */
+const PARTITIONS = /^(notebooks\/[^/]+\/[^/]+\/notes$|encrypted\/)/
 
 const element = (id) => document.getElementById(id)
 let user = localStorage.getItem('user')
@@ -21,10 +28,13 @@ let user = localStorage.getItem('user')
  * longer lists has the `state` `gone`.
  */
 let known = remembered()
-/**
- * The open `Notebook` objects by `OWNER/TITLE`. All notebooks sync, not only the visible notebook.
- */
+/** The titles of the encrypted notebooks, by their random ids. */
+let encryptedTitles = new Map()
+/** For each prefix, its local `copy` once that is open, `mayWrite` and `hasBeenLive`. */
+const shelves = new Map()
+/** The `Notebook` objects that have been shown, by name. */
 const opened = new Map()
+let searches = 0
 /** The user's pending invitations. A notebook has no local copy until the user accepts. */
 let invitations = []
 let refreshes = 0
@@ -44,9 +54,44 @@ function remember() {
   localStorage.setItem(`notebooks of ${user}`, JSON.stringify(known))
 }
 
+/** Describes all notebooks by name. The name of an encrypted notebook is `/ID`. */
+function notebooks() {
+  const plain = Object.keys(known).sort().map((name) => {
+    const { owner, title } = partsOf(name)
+    const isOwn = owner === user
+    const label = isOwn ? title : `${title} (${owner})`
+    const prefix = `notebooks/${isOwn ? user : name}/`
+    return [name, { ...known[name], isOwn, label, prefix, partitionKey: `notebooks/${name}/notes` }]
+  })
+  const encrypted = Array.from(encryptedTitles, ([id, title]) => [`/${id}`, {
+    state: 'member',
+    mayWrite: true,
+    isOwn: true,
+    isEncrypted: true,
+    label: `${title} (encrypted)`,
+    prefix: encryptedPrefix(),
+    partitionKey: `${encryptedPrefix()}notes/${id}`,
+  }])
+  return new Map([...plain, ...encrypted])
+}
+
+function encryptedPrefix() {
+  return `encrypted/${user}/`
+}
+
+/** Returns the partition with the titles of encrypted notebooks, because keys are not encrypted. */
+function titles() {
+  return shelves.get(encryptedPrefix()).copy.partition(`${encryptedPrefix()}titles`)
+}
+
 function selected() {
   const name = new URLSearchParams(location.hash.slice(1)).get('notebook')
-  return [name, `${user}/Notes`, ...Object.keys(known)].find((name) => Object.hasOwn(known, name))
+  const all = notebooks()
+  return [name, `${user}/Notes`, ...all.keys()].find((name) => all.has(name))
+}
+
+function shelfOf(name) {
+  return shelves.get(notebooks().get(name)?.prefix)
 }
 
 function partsOf(name) {
@@ -85,9 +130,9 @@ async function refresh() {
 
   // A local copy that was denied access backs off between attempts. If the notebook is shared
   // again, sync at once.
-  for (const [name, notebook] of opened) {
-    const isDenied = notebook?.copy.status.error?.code === 'NotShared'
-    if (isDenied && known[name]?.state === 'member') notebook.copy.sync().catch(() => {})
+  for (const [name, { state }] of notebooks()) {
+    const copy = shelfOf(name)?.copy
+    if (state === 'member' && copy?.status.error?.code === 'NotShared') copy.sync().catch(() => {})
   }
 }
 
@@ -97,58 +142,170 @@ async function keepRefreshing() {
 }
 
 function openAll() {
-  // Close notebooks that were removed from this device, or were shared again with different rights.
-  for (const [name, notebook] of opened) {
-    if (!notebook || notebook.mayWrite === known[name]?.mayWrite) continue
-    notebook.copy.close()
-    opened.delete(name)
+  const wanted = new Map()
+  for (const [name, { prefix, isOwn, isEncrypted, mayWrite }] of notebooks()) {
+    const access = isOwn ? { scope: 'notebooks' } : partsOf(name)
+    if (!isEncrypted) wanted.set(prefix, { access, mayWrite })
   }
-  for (const name in known) if (!opened.has(name)) open(name).catch(complain)
+  const code = localStorage.getItem(codeKeyOf(user))
+  if (code) wanted.set(encryptedPrefix(), { access: { scope: 'encrypted' }, mayWrite: true, code })
+
+  // Close notebooks that were removed from this device, or were shared again with different rights.
+  for (const [prefix, { copy, mayWrite }] of shelves) {
+    if (!copy || mayWrite === wanted.get(prefix)?.mayWrite) continue
+    copy.close()
+    shelves.delete(prefix)
+  }
+  for (const name of opened.keys()) if (!shelfOf(name)) opened.delete(name)
+  for (const [prefix, how] of wanted) if (!shelves.has(prefix)) open(prefix, how).catch(complain)
   showNotebooks()
 }
 
-async function open(name) {
-  // Reserve the name before awaiting, so that a concurrent refresh does not open a second local
-  // copy.
-  opened.set(name, undefined)
-  const notebook = await Notebook.open(user, name, known[name].mayWrite, showStatus)
-  opened.set(name, notebook)
-  openAll()
+function open(prefix, { access, mayWrite, code }) {
+  const shelf = { mayWrite }
+  shelves.set(prefix, shelf)
+  const kv = bucketFor(user, access)
+  shelf.opening = LocalCopy.open(kv.prefix(prefix), {
+    user,
+    indexes,
+    newestFirst: true,
+    include: (partitionKey) => PARTITIONS.test(partitionKey),
+    // Only a writer gets a merge function, because a local copy writes the merged value back.
+    merge: mayWrite ? mergeNotes : undefined,
+    ...code && { encryption: new KeyRing(kv, prefix, code) },
+  }).then(async (copy) => {
+    shelf.copy = copy
+    copy.addEventListener('change', ({ keys }) => {
+      shelf.hasBeenLive ||= copy.status.live
+      showStatus()
+      if (keys.length > 0) showMatches().catch(complain)
+      if (code && keys.length > 0) readTitles().catch(complain)
+    })
+    if (code) await readTitles()
+    openAll()
+    await showMatches()
+  })
+  return shelf.opening
+}
+
+/** Sends the edits in local copies of single notebooks, which release 0.1.0 made, and erases them. */
+async function retirePartitionCopies() {
+  const stored = (await LocalCopy.listAll({ user })).filter(({ isPrefix }) => !isPrefix)
+  await Promise.all(stored.map(async ({ partitionKey, unsent }) => {
+    const [, owner, title] = partitionKey.split('/')
+    const partition = bucketFor(user, { owner, title }).partition(partitionKey)
+    const copy = await LocalCopy.open(partition, { user, merge: mergeNotes })
+    if (unsent > 0) await copy.sync()
+    await copy.erase()
+  }))
+}
+
+async function readTitles() {
+  // A note that was edited offline can outlast the deletion of its notebook's title.
+  const notes = `${encryptedPrefix()}notes/`
+  const partitionKeys = await shelves.get(encryptedPrefix()).copy.partitions()
+  const ids = partitionKeys.filter((key) => key.startsWith(notes)).map((key) =>
+    key.slice(notes.length)
+  )
+  const found = new Map(ids.map((id) => [id, 'Untitled']))
+  for (const [id, item] of await titles().entries()) found.set(id, item.texts()[0])
+
+  const sorted = [...found].sort(([, one], [, other]) => one.localeCompare(other))
+  if (JSON.stringify(sorted) === JSON.stringify([...encryptedTitles])) return
+  encryptedTitles = new Map(sorted)
+  showNotebooks()
+}
+
+/** Returns a notebook, or `undefined` while its local copy is not open. */
+function notebookOf(name) {
+  const copy = shelfOf(name)?.copy
+  if (copy && !opened.has(name)) {
+    const { partitionKey, mayWrite } = notebooks().get(name)
+    opened.set(name, new Notebook(copy, partitionKey, mayWrite, showStatus))
+  }
+  return opened.get(name)
 }
 
 function showNotebooks() {
   const name = selected()
-  const notebook = opened.get(name)
-  const { state, mayWrite, guests = [] } = known[name] ?? {}
-  const isOwn = name?.startsWith(`${user}/`)
+  const notebook = notebookOf(name)
+  const all = notebooks()
+  const { state, mayWrite, isOwn, isEncrypted, prefix, guests = [] } = all.get(name) ?? {}
 
   element('user').textContent = user ?? ''
-  element('notebooks').replaceChildren(...Object.keys(known).sort().map(option))
+  element('notebooks').replaceChildren(
+    ...[...all].map(([name, { label }]) => new Option(label, name)),
+  )
   element('notebooks').value = name
   element('guests').replaceChildren(...guests.map(guestRow))
   element('invitations').replaceChildren(...invitations.map(invitationRow))
 
-  element('sharing').hidden = !isOwn || state !== 'member'
+  element('sharing').hidden = !isOwn || isEncrypted || state !== 'member'
   element('leave').hidden = isOwn || state !== 'member'
   element('delete').hidden = !isOwn || state === 'gone'
   element('new').hidden = !notebook || state !== 'member' || !mayWrite
   element('remove').hidden = !notebook || state !== 'gone'
 
+  // A note can move to the other notebooks of its local copy.
+  const targets = [...all].filter(([other, it]) =>
+    other !== name && it.prefix === prefix && it.state === 'member'
+  )
+  notebook?.setTargets(targets.map(([, { label, partitionKey }]) => [label, partitionKey]))
+
   // Attach the cards only if they are not attached yet, because attaching them again loses the
   // focus.
-  const cards = notebook?.show()
-  if (!cards?.isConnected) {
+  if (!notebook?.element.isConnected) {
     // Blur the field first. A field that is detached during a composition never fires
     // `compositionend`.
     element('notes').querySelector(':focus')?.blur()
-    element('notes').replaceChildren(cards ?? '')
+    element('notes').replaceChildren(notebook?.element ?? '')
   }
   showStatus()
 }
 
-function option(name) {
-  const { owner, title } = partsOf(name)
-  return new Option(owner === user ? title : `${title} (${owner})`, name)
+/** Shows the tags of all notebooks, and the notes that match the search field. */
+async function showMatches() {
+  const number = ++searches
+  const query = element('search').value.trim()
+  const copies = [...shelves.values()].flatMap(({ copy }) => copy ?? [])
+  const tags = (await Promise.all(copies.map(tagsIn))).flat()
+  const matches = (await Promise.all(copies.map((copy) => search(copy, query)))).flat()
+  // A later call shows newer results.
+  if (number !== searches) return
+
+  element('tags').replaceChildren(...[...new Set(tags)].sort().map(tagButton))
+  element('matches').replaceChildren(
+    ...matches.sort((one, other) => other.id.localeCompare(one.id)).flatMap(matchRow),
+  )
+  element('matches').hidden = !query
+}
+
+function searchFor(query) {
+  element('search').value = query
+  return showMatches()
+}
+
+function tagButton(tag) {
+  const isChosen = element('search').value === tag
+  const chip = button(tag, () => searchFor(isChosen ? '' : tag))
+  chip.ariaPressed = isChosen
+  return chip
+}
+
+function matchRow({ partitionKey, id, title, body }) {
+  const [name, notebook] = [...notebooks()].find(([, it]) => it.partitionKey === partitionKey) ?? []
+  if (!name) return []
+  const text = [title, body].filter(Boolean).join(': ')
+  return row(
+    text,
+    button(notebook.label, async () => {
+      await searchFor('')
+      select(name)
+      showTrash(false)
+      showNotebooks()
+      notebookOf(name).focus(id)
+    }),
+  )
 }
 
 function guestRow({ guest, state, mayWrite }) {
@@ -202,27 +359,28 @@ function showStatus() {
   const trashed = notebook?.trashedCount
   element('trash').textContent = trashed ? `Trash (${trashed})` : 'Trash'
 
-  const text = statusText(notebook)
+  const shelf = shelfOf(selected())
+  const text = statusText(notebook, shelf)
   const status = element('status')
   if (status.textContent !== text) status.textContent = text
   // The tooltip's message contains the request id, with which an operator can find the request.
-  status.title = notebook?.copy.status.error?.message ?? ''
+  status.title = shelf?.copy?.status.error?.message ?? ''
   status.classList.toggle('saved', text === 'Saved' || text === 'Read only')
-  element('notes').classList.toggle('failing', Boolean(notebook?.copy.status.error))
+  element('notes').classList.toggle('failing', Boolean(shelf?.copy?.status.error))
   element('sign-in').hidden = !isSignedOut
 }
 
-function statusText(notebook) {
+function statusText(notebook, shelf) {
   if (notebook?.error) return `Not saved: ${notebook.error.message}`
   if (isSignedOut) return 'Not signed in'
   if (user && !selected()) return 'Add a notebook to begin'
   if (!notebook) return accountError?.message ?? 'Connecting'
 
-  const { state } = known[selected()]
-  const why = partsOf(selected()).owner === user ? 'Deleted' : 'No longer shared with you'
-  if (state === 'gone') return `${why}: edits stay on this device`
+  const { state, isOwn } = notebooks().get(selected())
+  if (state === 'gone' && isOwn) return 'Deleted: later edits stay until you remove them'
+  if (state === 'gone') return 'No longer shared with you: edits stay on this device'
   if (state === 'deleting') return 'Being deleted: if this lasts, delete it again'
-  return failureText(notebook.copy.status) ?? progressText(notebook)
+  return failureText(shelf.copy.status) ?? progressText(notebook, shelf)
 }
 
 function failureText({ offline, unsent, error }) {
@@ -233,6 +391,7 @@ function failureText({ offline, unsent, error }) {
   }
   if (error.code === 'AccessDenied') return 'Read only: your earlier edits stay on this device'
   if (error.code === 'MaybeSent') return 'A note is held back: edit it to send it'
+  if (error.code === 'Unreadable') return 'A change cannot be decrypted, and is held back'
 
   // A local copy that cannot get credentials reports itself as offline. Prefer the backend's error
   // message, if there is one.
@@ -241,11 +400,11 @@ function failureText({ offline, unsent, error }) {
   return offline ? 'Offline' : `Not sent: ${error.message}`
 }
 
-function progressText(notebook) {
-  const { live, unsent } = notebook.copy.status
+function progressText(notebook, { copy, hasBeenLive }) {
+  const { live, unsent } = copy.status
   const kB = Math.round(notebook.largestUnsentBytes / 1000)
   if (kB >= LARGE_NOTE_KB) return `Sending a large note whole (${kB} kB)`
-  if (!live && notebook.hasBeenLive) return 'Catching up: the notebook or the network is busy'
+  if (!live && hasBeenLive) return 'Catching up: the notebook or the network is busy'
   if (unsent || notebook.isSaving) return 'Saving'
   if (!live) return 'Connecting'
   return notebook.mayWrite ? 'Saved' : 'Read only'
@@ -277,17 +436,26 @@ function confirmDiscard() {
 }
 
 function mayDiscard(name) {
-  const notebook = opened.get(name)
-  const hasEdits = notebook.isSaving || notebook.copy.status.unsent > 0
+  const hasEdits = opened.get(name).isSaving || shelfOf(name).copy.status.unsent > 0
   return !hasEdits || confirmDiscard()
 }
 
 function isSaving() {
-  return [...opened.values()].some((notebook) => notebook?.isSaving)
+  return [...opened.values()].some((notebook) => notebook.isSaving)
 }
 
-async function removeFromDevice(name) {
-  await opened.get(name).copy.erase({ discardUnsent: true })
+/** Deletes the notes of an own notebook, or removes another owner's notebook from this device. */
+async function remove(name) {
+  const { isOwn, isEncrypted, partitionKey } = notebooks().get(name)
+  const { copy } = shelfOf(name)
+  if (isOwn) {
+    const notes = copy.partition(partitionKey)
+    await notes.setMany((await notes.entries()).map(([id]) => [id, DELETE]))
+  } else {
+    await copy.erase({ discardUnsent: true })
+  }
+  if (isEncrypted) await titles().delete(partsOf(name).title)
+
   delete known[name]
   remember()
   openAll()
@@ -301,10 +469,36 @@ function forgetUser() {
   isForgotten = true
   localStorage.removeItem('user')
   localStorage.removeItem(`notebooks of ${user}`)
+  localStorage.removeItem(codeKeyOf(user))
   location.replace('removed.html')
 }
 
+/** Shows the screen for the recovery code, and opens the encrypted notebooks if it yields a code. */
+async function unlock() {
+  await showRecovery(user, bucketFor(user, { scope: 'encrypted' }), encryptedPrefix())
+  openAll()
+}
+
+/** Returns the new notebook's name, or `undefined` if the user has cancelled. */
+async function createEncrypted(title) {
+  if (!shelves.has(encryptedPrefix())) await unlock()
+  if (!shelves.has(encryptedPrefix())) return undefined
+  await shelves.get(encryptedPrefix()).opening
+  const id = crypto.randomUUID()
+  await titles().set(id, title)
+  await readTitles()
+  return `/${id}`
+}
+
+async function createPlain(title) {
+  await call('create', { title })
+  await refresh()
+  return `${user}/${title}`
+}
+
 element('new').onclick = () => {
+  searchFor('').catch(complain)
+  element('matches').hidden = true
   showMenu(false)
   showTrash(false)
   opened.get(selected()).addNote()
@@ -312,13 +506,15 @@ element('new').onclick = () => {
 element('more').onclick = () => showMenu(element('menu').hidden)
 element('trash').onclick = () => showTrash(element('trash').ariaPressed === 'false')
 element('notebooks').onchange = ({ target }) => select(target.value)
+element('search').oninput = action(showMatches)
+element('unlock').onclick = action(unlock)
 
 element('create').onsubmit = action(async (form) => {
   const title = form.elements.notebook.value.trim()
-  await call('create', { title })
+  const name = await (form.elements.encrypted.checked ? createEncrypted : createPlain)(title)
+  if (!name) return
   form.reset()
-  await refresh()
-  select(`${user}/${title}`)
+  select(name)
 })
 
 element('share').onsubmit = action(async (form) => {
@@ -335,18 +531,19 @@ element('leave').onclick = action(async () => {
   const { owner, title } = partsOf(name)
   if (!confirm(`Leave “${title}”? Only ${owner} can invite you again.`) || !mayDiscard(name)) return
   await change('leave', name)
-  await removeFromDevice(name)
+  await remove(name)
 })
 
 element('delete').onclick = action(async () => {
   const name = selected()
-  if (!confirm(`Delete “${partsOf(name).title}” and all its notes? This cannot be undone.`)) return
-  await change('delete', name)
-  await removeFromDevice(name)
+  const { label, isEncrypted } = notebooks().get(name)
+  if (!confirm(`Delete “${label}” and all its notes? This cannot be undone.`)) return
+  if (!isEncrypted) await change('delete', name)
+  await remove(name)
 })
 
 element('remove').onclick = action(async () => {
-  if (mayDiscard(selected())) await removeFromDevice(selected())
+  if (mayDiscard(selected())) await remove(selected())
 })
 
 element('forget').onclick = action(async () => {
@@ -382,3 +579,4 @@ navigator.serviceWorker?.register('offline.js').catch(console.warn)
 showTrash(false)
 openAll()
 keepRefreshing()
+if (user) retirePartitionCopies().catch(console.warn)

@@ -20,8 +20,8 @@ let starting = start()
 let lastMerge = starting.catch(() => {})
 
 /**
- * Merges `values` into one value with all their edits. The result is safe to apply to the document
- * that the first value came from.
+ * Merges `values`, and returns the `value` to store, and a Yjs `update` with all their edits. The
+ * update is safe to apply to the document that the first value came from.
  */
 export function mergeValues(values) {
   const merging = lastMerge.then(() => mergeInWorker(values))

@@ -4,7 +4,8 @@ python -m notes processes FOLDER [PICTURE]    FOLDER is a built copy of the exam
                                               `troupe dev`, and `troupe`, `node` and `caddy` on the path
 python -m notes compose FOLDER [PICTURE]      FOLDER is the example in the repository; needs the image `troupe`
 
-PICTURE is a file for a screenshot, such as the README's docs/images/notes.png.
+PICTURE is a file for a screenshot, such as the README's docs/images/notes.png. Screenshots of search and
+encryption are saved beside it.
 """
 
 import shutil
@@ -15,7 +16,7 @@ from pathlib import Path
 
 from playwright.sync_api import sync_playwright
 
-from . import attacks, picture, sign_in, scenarios, typists
+from . import attacks, library, picture, sign_in, scenarios, typists
 from .sites import Compose, Processes
 
 
@@ -55,8 +56,10 @@ def main(kind: str, folder: str, picture_file: str | None = None) -> None:
             scenarios.a_notebook_is_declined_left_and_deleted(site, ann, bob)
             scenarios.edits_arrive_once_a_share_returns(site, ann, bob)
             scenarios.the_page_follows_a_change_of_user(bob)
+        else:
+            library.use(devices, picture_file and Path(picture_file).parent)
         # Bob is slowed down from here on.
-        scenarios.limits_are_shown(bob)
+        scenarios.limits_are_shown(site, bob)
         if kind == "compose":
             scenarios.notes_and_accounts_outlast_their_containers(site, devices)
             scenarios.a_removed_account_is_signed_out(site, bob)

@@ -278,7 +278,7 @@ def notes_are_removed_from_a_device(site: Site, ann: Page) -> None:
         ann.once("dialog", lambda dialog: dialog.dismiss())
         menu(ann).get_by_text("Remove all notes").click()
     assert "only on this device" in question.value.message
-    assert has_copy(ann, "ann/Home")
+    assert has_copy(ann, "notebooks/ann/")
 
     confirm(menu(ann).get_by_text("Remove all notes"))
     for page in (ann, tab):
@@ -333,10 +333,13 @@ def a_notebook_is_declined_left_and_deleted(site: Site, ann: Page, bob: Page) ->
     notebooks(ann).select_option("Home")
 
 
-def limits_are_shown(bob: Page) -> None:
-    notebooks(bob).select_option("bob/Notes")
+def limits_are_shown(site: Site, bob: Page) -> None:
+    assert site.status("ann", "/api/create", {"title": "Drafts"}) == 200
+    assert site.status("ann", "/api/share", {"title": "Drafts", "guest": "bob", "mayWrite": True}) == 200
+    answer_invitation(bob, "Accept")
+    expect(notebooks(bob)).to_have_value("ann/Drafts")
     expect(bob.get_by_text("No notes yet")).to_be_visible()
-    write(bob, "Novel", "word " * 42_000)
+    write(bob, "Novel", "word " * 45_000)
     expect(status(bob)).to_contain_text("This notebook is full")
     expect(status(bob)).to_have_attribute("title", re.compile(r"QuotaExceeded.*\[request \S+\]"))
     text(bob, 0).fill("A short scenario")

@@ -140,7 +140,7 @@ def a_wait_is_explained(ann: Page, bob: Page) -> None:
     longer = "word " * 6_001
     with held_requests(ann, "stamp"):
         text(ann, 0).fill(longer)
-        expect(status(ann)).to_have_text("Sending a large note whole (30 kB)")
+        expect(status(ann)).to_have_text(re.compile(r"Sending a large note whole \(7\d kB\)"))
         ann.locator("footer").scroll_into_view_if_needed()
         expect(status(ann)).to_be_in_viewport()
     both_see(ann, bob, longer)
