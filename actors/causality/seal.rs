@@ -62,6 +62,8 @@ enum SealPurpose {
     KeyStream,
     /// Proves which cluster has issued a portable seen marker.
     Issuer,
+    /// Derives the tag of a partition.
+    Tag,
 }
 
 /// The item or partition that a causality token or seen marker is valid for.
@@ -121,6 +123,17 @@ impl TokenKey {
 
     pub fn marker_keys(&self) -> &MarkerKeys {
         &self.0.markers
+    }
+
+    /// Returns the tag that a client sees for the `state` of `partition`. The tag is a MAC, so it
+    /// reveals only whether two states are equal, and a writer cannot aim at an earlier tag.
+    pub fn partition_tag(&self, partition: PartitionHash, state: &[u8]) -> u64 {
+        let key = SipHasher24::new_with_key(&self.0.tokens[0]);
+        let binding = Binding {
+            partition,
+            sort_key: None,
+        };
+        u64::from_be_bytes(mac(&key, SealPurpose::Tag, binding, state))
     }
 
     pub(super) fn seal_token_pairs(
@@ -280,6 +293,7 @@ fn mac(
         SealPurpose::Portable => b"p",
         SealPurpose::KeyStream => b"s",
         SealPurpose::Issuer => b"i",
+        SealPurpose::Tag => b"g",
     });
 
     mac.write(&binding.partition.0);

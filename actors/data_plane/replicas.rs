@@ -12,9 +12,12 @@ use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, ShardIndex};
 use troupe_causality::HistoryStamp;
 use troupe_causality::{Item, SeenMarker};
+use troupe_control::PartitionScope;
 use troupe_control::layout::{CurrentLayout, Layout};
 use troupe_polls::bucket_watch::{LoggedChanges, WatchedBuckets};
-use troupe_polls::feed::{BucketFeed, BucketPosition, PartitionPosition, PartitionsFeed};
+use troupe_polls::feed::{
+    BucketFeed, BucketListed, BucketPosition, ListOptions, PartitionPosition, PartitionsFeed,
+};
 use troupe_polls::poll::ReadSetSubscription;
 use troupe_polls::range_poll::{RangeChanges, marker_renewal};
 use troupe_polls::stamps::fresh_stamp;
@@ -482,19 +485,21 @@ impl Replicas {
         ReadSetSubscription::new(self.router(), layout_changes, watched).await
     }
 
-    /// Creates a change feed for the partitions of `bucket` that start with `prefix`, resuming from
+    /// Creates a change feed for the partitions of `bucket` in `scope`, resuming from
     /// `position`. See [`BucketFeed::new`].
     pub fn bucket_feed(
         &self,
         bucket: BucketId,
-        prefix: String,
+        scope: PartitionScope,
+        listed: BucketListed,
         position: BucketPosition,
     ) -> BucketFeed {
         BucketFeed::new(
             Arc::clone(self.router()),
             &self.operations.watched_buckets,
             bucket,
-            prefix,
+            scope,
+            listed,
             position,
         )
     }
@@ -505,13 +510,13 @@ impl Replicas {
         &self,
         layout_changes: ChangeListener,
         partitions: impl IntoIterator<Item = (Partition, PartitionPosition)>,
-        prunes: bool,
+        options: ListOptions,
     ) -> PartitionsFeed {
         PartitionsFeed::new(
             Arc::clone(self.router()),
             layout_changes,
             partitions,
-            prunes,
+            options,
         )
     }
 

@@ -380,6 +380,10 @@ pub const CHANGE_PAGE_BYTES_MAX: usize = 48 << 10;
 /// log that it could not read, in milliseconds.
 pub const WATCH_CHECK_MS: u64 = 500;
 
+/// The longest backoff of a watch that has failed to compare a replica with its peers, in
+/// milliseconds. A replica that is being refilled fails every comparison, possibly for hours.
+pub const WATCH_COMPARISON_BACKOFF_MS_MAX: u64 = 30_000;
+
 /// The maximum bytes of partition keys that a watch reads from the bucket's index at a time.
 pub const WATCH_INDEX_BYTES_MAX: usize = 16 << 10;
 

@@ -6,9 +6,10 @@
 //! nothing as long as its usable cursors form such quorums. Otherwise it must start over with a
 //! listing.
 //!
-//! Once a watcher has a cursor in a log, only a reset moves that cursor past entries that the
-//! watcher has not read. The replicas log a write at different times, so cursors that skipped
-//! entries one after the other could all skip that write.
+//! The replicas log a write at different times, so cursors that skipped entries one after the other
+//! could all skip that write. A cursor therefore counts only if its replica is
+//! [compared](super::comparison) with its peers after the cursor was placed, and from then on the
+//! cursor never moves past an entry that the watcher has not read.
 //!
 //! The node reads each log once for all its watchers. The position up to which it has read is the
 //! log's *head*. When a change matches a watcher's prefix, the watcher's cursor is marked as
@@ -67,9 +68,12 @@ struct Watcher {
     prefix: String,
     cursors: BTreeMap<LogId, Cursor>,
     /// The offsets of pending cursors in logs that are new to this watcher, for example after a
-    /// node's restart. A new log lacks earlier writes, so it counts towards a quorum only after the
-    /// watcher has read its other logs to the end.
+    /// node's restart. A new log lacks earlier writes, so its replica must first be compared with
+    /// the replicas of the other logs.
     joining: BTreeMap<LogId, u64>,
+    /// The logs in `joining` whose replicas have been compared. These logs count towards a quorum
+    /// once the watcher has read its other logs to the end.
+    compared: BTreeSet<LogId>,
     /// The offsets of the cursors that cannot advance, because the log has dropped their next
     /// entries or because the replica keeps failing. The watcher neither reads these logs nor
     /// counts them towards a quorum until the next reset.
@@ -118,6 +122,7 @@ impl WatchTable {
                 prefix,
                 cursors,
                 joining: BTreeMap::new(),
+                compared: BTreeSet::new(),
                 stuck: BTreeMap::new(),
                 is_caught_up: false,
             },
@@ -218,20 +223,11 @@ impl WatchTable {
         }
 
         let known = self.known_heads();
-        let reachable = self
-            .sources
-            .iter()
-            .filter(|(_, source)| source.is_reachable == Some(true));
-        let heads: BTreeMap<NodeId, LogPosition> = reachable
-            .filter_map(|(node, source)| Some((*node, source.head?)))
-            .collect();
+        let heads = self.reachable_heads();
         // Returns whether the reachable logs that satisfy `counts` form a read quorum of every read
         // set.
         let covers = |counts: &dyn Fn(&LogPosition) -> bool| {
-            let counts = |node: &&NodeId| heads.get(node).is_some_and(counts);
-            self.sets
-                .iter()
-                .all(|(nodes, quorum)| nodes.iter().filter(counts).count() >= *quorum)
+            has_quorums(&self.sets, |node| heads.get(node).is_some_and(counts))
         };
         let Some(watcher) = self.watchers.get_mut(&id).filter(|_| covers(&|_| true)) else {
             return WatchPlan::Unavailable;
@@ -249,11 +245,13 @@ impl WatchTable {
                 .map(|head| (head.log, Cursor::at(head.offset)))
                 .collect();
             watcher.joining = BTreeMap::new();
+            watcher.compared = BTreeSet::new();
             watcher.stuck = BTreeMap::new();
             watcher.is_caught_up = false;
             return WatchPlan::Reset;
         }
         watcher.joining.retain(|log, _| known.contains_key(log));
+        watcher.compared.retain(|log| known.contains_key(log));
 
         // Leave out the logs of failed replicas if the other logs are enough. Otherwise a replica
         // that serves no reads would block the watcher forever.
@@ -262,7 +260,7 @@ impl WatchTable {
         {
             heads.retain(|_, head| !watcher.has_failed(head.log));
         }
-        watcher.admit(&known, &heads);
+        watcher.admit(&heads);
         debug_assert!(
             covers(&|head| watcher.cursors.contains_key(&head.log)),
             "a watcher goes on only with cursors at a read quorum of every shard"
@@ -346,6 +344,68 @@ impl WatchTable {
         }
     }
 
+    /// Returns the reachable nodes in whose logs the watcher has a usable cursor, each with its log.
+    pub(crate) fn counted(&self, id: WatcherId) -> BTreeMap<NodeId, LogId> {
+        let cursors = self.watchers.get(&id).map(|watcher| &watcher.cursors);
+        let heads = self.reachable_heads().into_iter();
+        heads
+            .map(|(node, head)| (node, head.log))
+            .filter(|(_, log)| cursors.is_some_and(|cursors| cursors.contains_key(log)))
+            .collect()
+    }
+
+    /// Returns whether the reachable nodes that satisfy `counts` form a read quorum of every shard.
+    pub(crate) fn covers(&self, counts: impl Fn(&NodeId) -> bool) -> bool {
+        let heads = self.reachable_heads();
+        has_quorums(&self.sets, |node| heads.contains_key(node) && counts(node))
+    }
+
+    /// Removes the watcher's cursors in all logs but `logs`, because a listing has proceeded
+    /// without comparing their replicas. The other logs can join again like new logs.
+    pub(crate) fn keep_only(&mut self, id: WatcherId, logs: &BTreeMap<NodeId, LogId>) {
+        if let Some(watcher) = self.watchers.get_mut(&id) {
+            let is_kept = |log: &LogId| logs.values().any(|kept| kept == log);
+            watcher.cursors.retain(|log, _| is_kept(log));
+        }
+    }
+
+    /// Returns the reachable nodes that must be compared with their peers before the watcher can
+    /// use their logs, each with the watcher's pending cursor.
+    pub(crate) fn uncompared(&self, id: WatcherId) -> BTreeMap<NodeId, LogPosition> {
+        let Some(watcher) = self.watchers.get(&id).filter(|it| !it.joining.is_empty()) else {
+            return BTreeMap::new();
+        };
+        let pending = |(node, head): (NodeId, LogPosition)| {
+            let offset = *watcher.joining.get(&head.log)?;
+            let is_compared = watcher.compared.contains(&head.log);
+            (!is_compared).then_some((node, LogPosition { offset, ..head }))
+        };
+        let heads = self.reachable_heads().into_iter();
+        heads.filter_map(pending).collect()
+    }
+
+    /// Records that a replica has been compared with the replicas of the watcher's usable logs,
+    /// after [`WatchTable::uncompared`] returned the pending cursor `at` for it.
+    pub(crate) fn compared(&mut self, id: WatcherId, at: LogPosition) {
+        let known = self.known_heads();
+        let Some(watcher) = self.watchers.get_mut(&id) else {
+            return;
+        };
+        if watcher.joining.get(&at.log) != Some(&at.offset) {
+            return;
+        }
+
+        // Whatever the replica had before the pending cursor is now in the other logs, or was
+        // delivered earlier.
+        watcher.compared.insert(at.log);
+        for (log, cursor) in &mut watcher.cursors {
+            *cursor = Cursor {
+                has_failed: cursor.has_failed,
+                ..Cursor::at(cursor.offset_among(*log, &known))
+            };
+        }
+    }
+
     /// Returns the watcher's position in each log. The watcher has received all changes before
     /// these positions.
     ///
@@ -396,6 +456,14 @@ impl WatchTable {
             .collect()
     }
 
+    fn reachable_heads(&self) -> BTreeMap<NodeId, LogPosition> {
+        self.sources
+            .iter()
+            .filter(|(_, source)| source.is_reachable == Some(true))
+            .filter_map(|(node, source)| Some((*node, source.head?)))
+            .collect()
+    }
+
     fn assert_invariants(&self, id: WatcherId) {
         if !cfg!(debug_assertions) {
             return;
@@ -422,6 +490,12 @@ impl WatchTable {
             );
         }
     }
+}
+
+/// Returns whether the nodes that satisfy `counts` form the read quorum of each of `sets`.
+fn has_quorums(sets: &[(Vec<NodeId>, usize)], counts: impl Fn(&NodeId) -> bool) -> bool {
+    sets.iter()
+        .all(|(nodes, quorum)| nodes.iter().filter(|node| counts(node)).count() >= *quorum)
 }
 
 impl Watcher {
@@ -458,42 +532,27 @@ impl Watcher {
         self.stuck.retain(|log, _| known.contains_key(log));
     }
 
-    /// Adds cursors for logs that are new to the watcher. The new cursors become usable, and the
-    /// watcher counts as caught up, once it has read its reachable old logs to the end.
+    /// Adds pending cursors for logs that are new to the watcher. Once the watcher has read its
+    /// reachable old logs to the end, it counts as caught up, and the pending cursors of compared
+    /// replicas become usable.
     ///
-    /// `known` contains the log heads of all nodes, and `reachable` the heads of the logs that this
-    /// step may read. The watcher's cursors in the reachable logs must form read quorums.
-    fn admit(
-        &mut self,
-        known: &BTreeMap<LogId, LogPosition>,
-        reachable: &BTreeMap<NodeId, LogPosition>,
-    ) {
+    /// `reachable` contains the heads of the logs that this step may read. The watcher's cursors in
+    /// those logs must form read quorums.
+    fn admit(&mut self, reachable: &BTreeMap<NodeId, LogPosition>) {
         for head in reachable.values() {
-            let is_known = self.cursors.contains_key(&head.log)
-                || self.joining.contains_key(&head.log)
-                || self.stuck.contains_key(&head.log);
-            if !is_known {
-                self.joining.insert(head.log, head.offset);
-                for (log, cursor) in &mut self.cursors {
-                    *cursor = Cursor {
-                        has_failed: cursor.has_failed,
-                        ..Cursor::at(cursor.offset_among(*log, known))
-                    };
-                }
+            if !self.cursors.contains_key(&head.log) && !self.stuck.contains_key(&head.log) {
+                self.joining.entry(head.log).or_insert(head.offset);
             }
         }
 
-        // The new logs count only after the reachable old logs have been read to the end.
         let mut cursors = reachable
             .values()
             .filter_map(|head| self.cursors.get(&head.log));
         if cursors.all(|cursor| !cursor.must_drain) {
-            let joined = std::mem::take(&mut self.joining);
-            self.cursors.extend(
-                joined
-                    .into_iter()
-                    .map(|(log, offset)| (log, Cursor::at(offset))),
-            );
+            let compared = std::mem::take(&mut self.compared);
+            let joined = self.joining.extract_if(.., |log, _| compared.contains(log));
+            self.cursors
+                .extend(joined.map(|(log, offset)| (log, Cursor::at(offset))));
             self.is_caught_up = true;
         }
     }

@@ -5,9 +5,13 @@
 //! affected watchers in a table. Each [`BucketWatch`] then reads the log entries for its own
 //! prefix.
 
+mod comparison;
 mod core;
 #[cfg(test)]
 mod tests;
+
+pub use comparison::PartitionSummary;
+pub(crate) use comparison::{Compared, ComparedPartition, Comparison};
 
 use self::core::{WatchPlan, WatchTable, WatcherId};
 use futures_util::future::join_all;
@@ -17,10 +21,12 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout_at};
+use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{BucketId, NodeId, PartitionKey, ShardIndex, SortKey};
 use troupe_base::limits::{
     CHANGE_BYTES_FIXED, CHANGE_LOG_LINGER_S, CHANGE_PAGE_BYTES_MAX, WATCH_CHECK_MS,
+    WATCH_COMPARISON_BACKOFF_MS_MAX,
 };
 use troupe_base::lock;
 use troupe_quorum::ReadError;
@@ -29,6 +35,7 @@ use troupe_quorum::message::{Message, WireWatched, decode};
 use troupe_quorum::router::Router;
 use troupe_quorum::router::signals::Subscriber;
 use troupe_shard::{LogPage, LogPosition};
+use troupe_store::range::KeyRange;
 
 /// One client's watch of a bucket. It reports the keys of changed items. It holds no `Layout`
 /// between calls, so it does not delay layout changes.
@@ -49,13 +56,25 @@ pub struct BucketWatch {
     /// The replicas that have failed to return logged items, and have not succeeded since. A step
     /// reads only one change from their logs, so that a step that fails again repeats little work.
     failing: BTreeSet<NodeId>,
+    join: Option<Box<Join>>,
+    /// The end and the length of the backoff after a [`Join`] in which a node has failed.
+    join_backoff: Option<(Instant, Duration)>,
+}
+
+/// A comparison of the replicas whose logs are new to a watch with the replicas of its usable logs.
+struct Join {
+    comparison: Comparison,
+    /// The nodes that have taken part in every step so far.
+    nodes: BTreeSet<NodeId>,
+    /// The watch's pending cursors at the new nodes among `nodes`.
+    pending: BTreeMap<NodeId, LogPosition>,
 }
 
 /// The result of one step of a [`BucketWatch`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum WatchStep {
     /// Changes may have been missed, so the client must list the bucket again. A listing that
-    /// begins now, together with the later steps, misses nothing.
+    /// begins now and uses [`BucketWatch::compare`], together with the later steps, misses nothing.
     Reset,
     /// The keys of the changed items, by partition. The map may be empty. Read and deliver the
     /// items, then call [`BucketWatch::delivered`].
@@ -76,8 +95,8 @@ pub(crate) struct LoggedItems {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct LoggedChanges {
     /// Whether the logs could be read without a gap. If `false`, changes may have been missed and
-    /// `keys` is empty. A listing that begins now, together with the changes after the new
-    /// `positions`, misses nothing.
+    /// `keys` is empty. The caller must then list the bucket, and continue from the new
+    /// `positions`.
     pub is_continuous: bool,
     /// Whether `keys` includes every write that was acknowledged before the logs were queried.
     pub is_caught_up: bool,
@@ -135,6 +154,8 @@ impl BucketWatch {
             undelivered: Vec::new(),
             step_bytes: 0,
             failing: BTreeSet::new(),
+            join: None,
+            join_backoff: None,
         }
     }
 
@@ -158,7 +179,10 @@ impl BucketWatch {
             match plan {
                 WatchPlan::Wait => self.wake.notified().await,
                 WatchPlan::Unavailable => return Err(ReadError::Unavailable),
-                WatchPlan::Reset => return Ok(WatchStep::Reset),
+                WatchPlan::Reset => {
+                    self.join = None;
+                    return Ok(WatchStep::Reset);
+                }
                 WatchPlan::Idle => return Ok(WatchStep::Idle),
                 WatchPlan::Read(logs) => break logs,
             }
@@ -192,8 +216,147 @@ impl BucketWatch {
         Ok(WatchStep::Changed(changed))
     }
 
+    /// Performs one step of the `comparison` for a listing, at the replicas of all usable logs, and
+    /// gives up the cursors at the replicas that cannot take part. After [`Compared::Failed`], the
+    /// caller must call [`BucketWatch::next_step`] before it tries again.
+    ///
+    /// # Errors
+    /// As for [`Comparison::step`]. After [`ReadError::Unavailable`], the next step may be a reset.
+    pub(crate) async fn compare(
+        &self,
+        comparison: &mut Comparison,
+        item_bytes_max: usize,
+    ) -> Result<Compared, ReadError> {
+        let shared = &self.watched.shared;
+        let mut logs = shared.state().table.counted(self.id);
+        if !shared.state().table.covers(|node| logs.contains_key(node)) {
+            return Ok(Compared::Failed(BTreeSet::new()));
+        }
+        let nodes = logs.keys().copied().collect();
+        let compared = comparison
+            .step(&shared.router, &nodes, item_bytes_max)
+            .await?;
+
+        let table = &mut shared.state().table;
+        if let Compared::Failed(failed) = &compared {
+            // Keep the cursors if not even a reset would help.
+            if !table.covers(|node| !failed.contains(node)) {
+                return Err(ReadError::Unavailable);
+            }
+            logs.retain(|node, _| !failed.contains(node));
+        }
+        table.keep_only(self.id, &logs);
+        Ok(compared)
+    }
+
+    /// Returns whether a read of `shard` at `readers` includes a replica that has been compared.
+    /// This can be false only if two read quorums need not share a replica.
+    pub(crate) fn has_compared_any(&self, shard: ShardIndex, readers: &[NodeId]) -> bool {
+        let shared = &self.watched.shared;
+        let layout = shared.router.layout();
+        let set = layout.read_set(shard);
+        set.read_quorum >= set.majority() || {
+            let logs = shared.state().table.counted(self.id);
+            readers.iter().any(|node| logs.contains_key(node))
+        }
+    }
+
+    /// Returns whether [`BucketWatch::join_new_logs`] has work to do now.
+    pub(crate) fn is_joining(&self) -> bool {
+        let is_due = |(end, _): (Instant, _)| end <= Instant::from_std(monotonic_now());
+        self.join.is_some() || (self.join_backoff.is_none_or(is_due) && self.has_new_logs())
+    }
+
+    fn has_new_logs(&self) -> bool {
+        let state = self.watched.shared.state();
+        !state.table.uncompared(self.id).is_empty()
+    }
+
+    /// Performs one step of the comparison that must precede the use of a new log, if there is such
+    /// a log. The comparison covers the partitions in `range`. Returns whether this step has
+    /// completed it. A comparison that fails begins again after a backoff.
+    ///
+    /// # Errors
+    /// [`ReadError::TooLarge`] if an item exceeds `item_bytes_max`.
+    pub(crate) async fn join_new_logs(
+        &mut self,
+        range: impl FnOnce() -> KeyRange,
+        item_bytes_max: usize,
+    ) -> Result<bool, ReadError> {
+        if !self.is_joining() {
+            return Ok(false);
+        }
+
+        let shared = Arc::clone(&self.watched.shared);
+        let counted = shared.state().table.counted(self.id);
+        let mut join = self.join.take().unwrap_or_else(|| {
+            let pending = shared.state().table.uncompared(self.id);
+            Box::new(Join {
+                comparison: Comparison::new(shared.bucket, range()),
+                nodes: counted.keys().chain(pending.keys()).copied().collect(),
+                pending,
+            })
+        });
+
+        let is_witness = |node: &NodeId| counted.contains_key(node) && join.nodes.contains(node);
+        let compared = if shared.state().table.covers(is_witness) {
+            let Join {
+                comparison, nodes, ..
+            } = &mut *join;
+            comparison.step(&shared.router, nodes, item_bytes_max).await
+        } else {
+            Err(ReadError::Unavailable)
+        };
+
+        match compared {
+            Ok(Compared::Partitions(_)) => {}
+            Ok(Compared::Failed(failed)) => {
+                join.nodes.retain(|node| !failed.contains(node));
+                join.pending.retain(|node, _| !failed.contains(node));
+            }
+            Ok(Compared::End) => {
+                for at in join.pending.values() {
+                    shared.state().table.compared(self.id, *at);
+                }
+                self.end_join();
+                return Ok(true);
+            }
+            Err(error @ ReadError::TooLarge(_)) => {
+                self.join = Some(join);
+                return Err(error);
+            }
+            // The watch can continue with its other logs.
+            Err(_) => join.pending.clear(),
+        }
+
+        if join.pending.is_empty() {
+            self.end_join();
+        } else {
+            self.join = Some(join);
+        }
+        Ok(false)
+    }
+
+    /// Begins a backoff, twice as long as the last, if a log is still waiting for its comparison.
+    fn end_join(&mut self) {
+        let length = self
+            .join_backoff
+            .map_or(Duration::from_millis(WATCH_CHECK_MS), |(_, last)| 2 * last)
+            .min(Duration::from_millis(WATCH_COMPARISON_BACKOFF_MS_MAX));
+        let end = Instant::from_std(monotonic_now()) + length;
+        self.join_backoff = self.has_new_logs().then_some((end, length));
+    }
+
+    /// Returns the bytes of memory that the watch uses for a comparison.
+    pub(crate) fn pending_bytes(&self) -> usize {
+        let join = self.join.as_ref();
+        join.map_or(0, |join| join.comparison.pending_bytes())
+    }
+
     /// Collects changed keys until the watch has caught up, the keys reach `bytes_max` bytes, or a
     /// gap in the logs is found.
+    ///
+    /// This call must be brief, so it uses a new log without comparing the log's replica.
     pub async fn collect(mut self, bytes_max: usize) -> Result<LoggedChanges, ReadError> {
         let mut changes = LoggedChanges {
             is_continuous: true,
@@ -203,7 +366,15 @@ impl BucketWatch {
         self.step_bytes = CHANGE_PAGE_BYTES_MAX;
 
         while changes.is_continuous && !changes.is_caught_up && bytes < bytes_max {
-            match self.next_step().await? {
+            let step = self.next_step().await?;
+            {
+                let table = &mut self.watched.shared.state().table;
+                for at in table.uncompared(self.id).into_values() {
+                    table.compared(self.id, at);
+                }
+            }
+
+            match step {
                 WatchStep::Reset => changes = LoggedChanges::default(),
                 WatchStep::Idle => changes.is_caught_up = true,
                 WatchStep::Changed(changed) => {
@@ -279,7 +450,10 @@ impl BucketWatch {
 
     /// Waits until there may be a new step. This method is cancel safe.
     pub(crate) async fn changed(&self) {
-        self.wake.notified().await;
+        match self.join_backoff.filter(|_| self.has_new_logs()) {
+            Some((end, _)) => _ = timeout_at(end, self.wake.notified()).await,
+            None => self.wake.notified().await,
+        }
     }
 
     /// Returns the log positions from which a later watch can resume on any node. There is about

@@ -120,15 +120,20 @@ fn positions_in_the_logs_of_a_read_quorum_resume_and_fewer_do_not() {
 }
 
 #[test]
-fn the_log_of_a_restarted_node_counts_once_the_others_were_read_to_their_ends() {
-    for is_drained in [false, true] {
+fn the_log_of_a_restarted_node_counts_once_it_was_compared_and_the_others_were_then_read() {
+    for (is_compared, is_drained) in [(false, false), (true, false), (true, true)] {
         let mut table = table();
         let id = idle_watcher(&mut table, "");
         table.advance_head(node(3), &gap(at(30, 0)));
-        assert_eq!(
-            table.plan(id),
-            WatchPlan::Read(vec![(node(1), at(1, 10)), (node(2), at(2, 10))])
-        );
+        assert_eq!(table.plan(id), WatchPlan::Idle);
+        assert_eq!(table.uncompared(id), [(node(3), at(30, 0))].into());
+        if is_compared {
+            table.compared(id, at(30, 0));
+            assert_eq!(
+                table.plan(id),
+                WatchPlan::Read(vec![(node(1), at(1, 10)), (node(2), at(2, 10))])
+            );
+        }
         if is_drained {
             read(&mut table, id);
             read(&mut table, id);
@@ -190,7 +195,7 @@ fn a_cursor_at_a_node_that_cannot_be_reached_is_kept_until_that_node_shows_anoth
         "either of the unknown logs may be that node's"
     );
     table.advance_head(node(3), &gap(at(50, 0)));
-    read(&mut table, id);
+    assert_eq!(table.plan(id), WatchPlan::Idle);
     assert_eq!(table.positions(id), [at(1, 10), at(2, 10)]);
 }
 

@@ -1,5 +1,5 @@
 //! The change feed of a whole bucket. It emits the items whose keys appear in the change logs and,
-//! after a reset, a listing of the bucket.
+//! after a reset, a listing of the bucket's items or of its partitions.
 //!
 //! Listing pages alternate with reads of the logs, so that a client does not fall too far behind
 //! the logs while it receives a large bucket. Both read the current state of an item, so their
@@ -7,25 +7,24 @@
 //! change in its partition, because the page may be stale.
 
 use super::{EmitEvent, Feed, FeedEvent, ResetReason, UnmarkedBytes, keys_after};
-use crate::bucket_watch::{BucketWatch, LoggedItems, WatchStep, WatchedBuckets};
+use crate::bucket_watch::{
+    BucketWatch, Compared, ComparedPartition, Comparison, LoggedItems, WatchStep, WatchedBuckets,
+};
 use crate::range_poll::{ChangePages, PagePart};
 use crate::stamps::StampKeeper;
 use futures_util::future::{join, join_all};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use troupe_base::clock::WallMs;
-use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey};
-use troupe_base::limits::{
-    CHANGE_BYTES_FIXED, PAGE_BYTES_MAX, WATCH_INDEX_BYTES_MAX, WATCH_PARTITIONS_AHEAD,
-};
+use troupe_base::ids::{BucketId, Partition, PartitionKey, ShardIndex, SortKey};
+use troupe_base::limits::{CHANGE_BYTES_FIXED, PAGE_BYTES_MAX, WATCH_PARTITIONS_AHEAD};
 use troupe_base::process::used_shards;
 use troupe_causality::{Frontier, HistoryStamp, SeenMarker};
+use troupe_control::PartitionScope;
 use troupe_control::layout::ShardSet;
 use troupe_quorum::ReadError;
-use troupe_quorum::index::{IndexEntry, IndexPages};
 use troupe_quorum::router::Router;
 use troupe_shard::{LogId, LogPosition, PollError};
-use troupe_store::range::KeyRange;
 
 /// A client's position in the feed of a bucket, from which it can resume.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -41,12 +40,24 @@ pub struct BucketPosition {
     pub listed_upto: Option<(String, Option<SortKey>)>,
 }
 
-/// A feed of the changes in a bucket, limited to the partition keys that start with a prefix. Each
-/// replica logs a write separately, so the feed may emit the same item state once per replica.
+/// What a [`BucketFeed`] lists after a reset.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum BucketListed {
+    /// Every item that has a value.
+    Items,
+    /// Every partition that has a value, for a client that reads the partitions by itself. Each
+    /// changed item is on a write quorum before it is emitted, so such a client needs to be told
+    /// only the item's partition.
+    Partitions,
+}
+
+/// A feed of the changes in some partitions of a bucket. Each replica logs a write separately, so
+/// the feed may emit the same item state once per replica.
 pub struct BucketFeed {
     router: Arc<Router>,
     bucket: BucketId,
-    prefix: String,
+    scope: PartitionScope,
+    listed: BucketListed,
     watch: BucketWatch,
     /// The items of the last [`WatchStep::Changed`] that have not been emitted yet.
     changed: Option<ChangedItems>,
@@ -72,12 +83,13 @@ struct ChangedItems {
     reading: VecDeque<(ChangePages, usize)>,
 }
 
-#[derive(Default)]
 struct BucketListing {
     /// The progress of the listing, as in [`BucketPosition::listed_upto`]. A partition that was
     /// sent only in part is the first entry of `next`.
     upto: (String, Option<SortKey>),
     unmarked: UnmarkedBytes,
+    /// The source of the partitions after those in `next`.
+    comparison: Comparison,
     next: VecDeque<Partition>,
     /// The read in progress for the first partition in `next`.
     reading: Option<ChangePages>,
@@ -87,6 +99,28 @@ struct BucketListing {
 }
 
 impl BucketListing {
+    /// Creates a listing of `scope` that continues after `upto`.
+    fn new(
+        bucket: BucketId,
+        scope: &PartitionScope,
+        upto: (String, Option<SortKey>),
+    ) -> BucketListing {
+        let mut rest = scope.range();
+        if !upto.0.is_empty() {
+            rest.pass(&upto.0);
+        }
+        let begun = PartitionKey::new(&upto.0).ok().filter(|_| upto.1.is_some());
+        let begun = begun.map(|key| Partition::new(bucket, key));
+        BucketListing {
+            upto,
+            unmarked: UnmarkedBytes::default(),
+            comparison: Comparison::new(bucket, rest),
+            next: begun.into_iter().collect(),
+            reading: None,
+            ahead: BTreeMap::new(),
+        }
+    }
+
     /// Removes and returns the read of the partition `first`. If that read has not started yet,
     /// starts it, and concurrently reads ahead in the following partitions.
     async fn take_read(
@@ -125,10 +159,11 @@ impl BucketFeed {
         router: Arc<Router>,
         buckets: &WatchedBuckets,
         bucket: BucketId,
-        prefix: String,
+        scope: PartitionScope,
+        listed: BucketListed,
         position: BucketPosition,
     ) -> BucketFeed {
-        let is_inside = |(key, _): &(String, _)| key.is_empty() || key.starts_with(&prefix);
+        let is_inside = |(key, _): &(String, _)| key.is_empty() || is_within(&scope, key);
         let is_usable = position.listed_upto.as_ref().is_none_or(is_inside);
         let BucketPosition {
             logs,
@@ -140,19 +175,6 @@ impl BucketFeed {
             BucketPosition::default()
         };
 
-        let listing = |upto: (String, Option<SortKey>)| {
-            let begun = PartitionKey::new(&upto.0).ok().filter(|_| upto.1.is_some());
-            let next = begun
-                .map(|key| Partition::new(bucket, key))
-                .into_iter()
-                .collect();
-            BucketListing {
-                upto,
-                next,
-                ..BucketListing::default()
-            }
-        };
-
         let shards: ShardSet = used_shards().into_iter().collect();
         let mut stamps = StampKeeper::new(&router, shards);
         if let Some(stamp) = &stamp
@@ -162,12 +184,13 @@ impl BucketFeed {
         }
 
         BucketFeed {
-            watch: buckets.watch(&router, bucket, prefix.clone(), &logs),
+            watch: buckets.watch(&router, bucket, scope.name().to_owned(), &logs),
+            listing: listed_upto.map(|upto| BucketListing::new(bucket, &scope, upto)),
             router,
             bucket,
-            prefix,
+            scope,
+            listed,
             changed: None,
-            listing: listed_upto.map(listing),
             is_listings_turn: false,
             owes_ready: true,
             next_reset: if logs.is_empty() {
@@ -190,6 +213,7 @@ impl BucketFeed {
         // During a listing, listing pages alternate with steps through the logs.
         let lists_next = self.is_listings_turn && self.listing.is_some();
         if self.changed.is_none() && !lists_next {
+            self.join_new_logs(item_bytes_max).await?;
             let step = self.watch.next_step().await?;
             self.check_stamp(&step).await?;
 
@@ -204,7 +228,8 @@ impl BucketFeed {
             match step {
                 WatchStep::Reset => {
                     let reason = std::mem::replace(&mut self.next_reset, ResetReason::Expired);
-                    self.listing = Some(BucketListing::default());
+                    let listing = BucketListing::new(self.bucket, &self.scope, Default::default());
+                    self.listing = Some(listing);
                     emit(FeedEvent::Reset(None, reason, &self.position()));
                     self.owes_ready = true;
                     self.emitted = None;
@@ -215,8 +240,11 @@ impl BucketFeed {
                         .into_iter()
                         .filter_map(|(key, items)| Some((self.partition(key)?, items)));
                     let keys: BTreeMap<_, _> = keys.collect();
-                    // A page that was read ahead may be older than these changes.
+                    // What the listing has read ahead may be older than these changes.
                     if let Some(listing) = &mut self.listing {
+                        listing
+                            .comparison
+                            .forget_summaries(|partition| keys.contains_key(partition));
                         listing
                             .ahead
                             .retain(|partition, _| !keys.contains_key(partition));
@@ -230,16 +258,38 @@ impl BucketFeed {
                 WatchStep::Idle if self.listing.is_some() => self.is_listings_turn = true,
                 WatchStep::Idle => {
                     self.emit_position(emit);
-                    return Ok(true);
+                    return Ok(!self.watch.is_joining());
                 }
             }
         }
 
         match self.changed {
             Some(_) => self.emit_changed(item_bytes_max, emit).await?,
-            None => self.emit_listed(item_bytes_max, emit).await?,
+            None => {
+                self.list_partitions(item_bytes_max, emit).await?;
+                self.emit_listed(item_bytes_max, emit).await?;
+            }
         }
         Ok(false)
+    }
+
+    /// Performs one step of the comparison that must precede the use of a new change log.
+    async fn join_new_logs(&mut self, item_bytes_max: usize) -> Result<(), ReadError> {
+        let range = || self.scope.range();
+        // Boxed, because a comparison is rare and its future is large.
+        let has_joined = self.watch.is_joining()
+            && Box::pin(self.watch.join_new_logs(range, item_bytes_max)).await?;
+
+        // If two read quorums need not share a replica, a client that reads the partitions by itself
+        // may have read them at the new replica alone, before a write arrived there.
+        if has_joined && self.listed == BucketListed::Partitions {
+            let layout = self.router.layout();
+            let set = layout.read_set(ShardIndex::FIRST);
+            if set.read_quorum < set.majority() {
+                self.start_over();
+            }
+        }
+        Ok(())
     }
 
     /// Checks that the cluster has lost nothing that the client has received, and renews the
@@ -387,7 +437,69 @@ impl BucketFeed {
         Ok(())
     }
 
-    /// Emits one page of the bucket listing. The listing can skip tombstones, and a page can be
+    /// Performs one step of the listing's comparison, unless the listing has items left to emit.
+    /// Emits the resulting partitions, or queues them for [`BucketFeed::emit_listed`].
+    async fn list_partitions(
+        &mut self,
+        item_bytes_max: usize,
+        emit: EmitEvent<'_, BucketPosition>,
+    ) -> Result<(), ReadError> {
+        let Some(listing) = self.listing.as_mut().filter(|it| it.next.is_empty()) else {
+            return Ok(());
+        };
+        let compared = self
+            .watch
+            .compare(&mut listing.comparison, item_bytes_max)
+            .await;
+        self.is_listings_turn = matches!(compared, Err(ReadError::TooLarge(_)));
+
+        match (compared?, self.listed) {
+            (Compared::End, _) => self.listing = None,
+            (Compared::Failed(_), _) => {}
+            (Compared::Partitions(batch), BucketListed::Items) => {
+                let partitions = batch.into_iter().map(|(partition, _)| partition);
+                listing.next.extend(partitions);
+                self.is_listings_turn = !listing.next.is_empty();
+            }
+            (Compared::Partitions(batch), BucketListed::Partitions) => {
+                self.emit_partitions(batch, emit).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Emits a batch of the listing of partitions, followed by a position.
+    async fn emit_partitions(
+        &mut self,
+        batch: Vec<ComparedPartition>,
+        emit: EmitEvent<'_, BucketPosition>,
+    ) -> Result<(), ReadError> {
+        let Some((last, _)) = batch.last() else {
+            return Ok(());
+        };
+
+        // A page of the index does not report the replica's last commit, so ask the replicas.
+        self.stamps.ask_next_time();
+        self.stamps.advance_next_time();
+        let renewed = self.stamps.renew().await;
+        let Some(listing) = &mut self.listing else {
+            return Ok(());
+        };
+        if renewed.is_err() {
+            // The comparison has passed this batch, so it must go back.
+            *listing = BucketListing::new(self.bucket, &self.scope, listing.upto.clone());
+        }
+        self.stamp = Some(renewed?);
+
+        listing.upto = (last.key.as_str().to_owned(), None);
+        for (partition, summary) in &batch {
+            emit(FeedEvent::Partition(partition, *summary));
+        }
+        self.emit_position(emit);
+        Ok(())
+    }
+
+    /// Emits one page of the listing's items. The listing can skip tombstones, and a page can be
     /// repeated after an error, because the change logs report everything that has changed since
     /// the reset.
     async fn emit_listed(
@@ -395,24 +507,22 @@ impl BucketFeed {
         item_bytes_max: usize,
         emit: EmitEvent<'_, BucketPosition>,
     ) -> Result<(), ReadError> {
-        let next = match &self.listing {
-            Some(listing) if listing.next.is_empty() => {
-                self.partitions_after(&listing.upto.0).await?
-            }
-            Some(_) | None => Vec::new(),
-        };
         let mut position = self.position();
         let Some(listing) = &mut self.listing else {
             return Ok(());
         };
-        listing.next.extend(next);
         let Some(partition) = listing.next.front().cloned() else {
-            self.listing = None;
-            self.is_listings_turn = false;
             return Ok(());
         };
 
         let mut changes = listing.take_read(&self.router, &partition).await?;
+        let readers = changes.readers();
+        if !self.watch.has_compared_any(partition.shard(), &readers) {
+            listing.ahead.clear();
+            self.is_listings_turn = false;
+            return Err(ReadError::Unavailable);
+        }
+
         let mut on_part = |part: PagePart<'_>| match part {
             PagePart::Stamp(stamp) => {
                 position.stamp = Some(self.stamp.insert(stamp.clone()).clone());
@@ -451,35 +561,10 @@ impl BucketFeed {
         Ok(())
     }
 
-    /// Returns the next batch of watched partitions whose keys are greater than `after`, from the
-    /// bucket's index. The result is empty at the end of the index.
-    async fn partitions_after(&self, after: &str) -> Result<Vec<Partition>, ReadError> {
-        let mut range = KeyRange::prefix(&self.prefix);
-        if !after.is_empty() {
-            range.pass(after);
-        }
-        let mut index = IndexPages::new(Arc::clone(&self.router), self.bucket, range, None);
-        let mut keys = Vec::new();
-        let mut bytes = 0;
-        while bytes < WATCH_INDEX_BYTES_MAX
-            && let IndexEntry::Partition(key, _, _) = index.next().await?
-        {
-            bytes += CHANGE_BYTES_FIXED + key.len();
-            keys.extend(
-                PartitionKey::new(&key)
-                    .ok()
-                    .and_then(|key| self.partition(key)),
-            );
-        }
-        Ok(keys)
-    }
-
-    /// Returns the watched partition with `key`, or `None` if `key` is outside the feed's prefix.
-    /// The client may not be authorized to read outside the prefix.
+    /// Returns the watched partition with `key`, or `None` if `key` is outside the feed's scope.
+    /// The client may not be authorized to read outside the scope.
     fn partition(&self, key: PartitionKey) -> Option<Partition> {
-        key.as_str()
-            .starts_with(&self.prefix)
-            .then(|| Partition::new(self.bucket, key))
+        is_within(&self.scope, key.as_str()).then(|| Partition::new(self.bucket, key))
     }
 
     fn position(&self) -> BucketPosition {
@@ -498,6 +583,10 @@ impl BucketFeed {
             self.emitted = Some(position);
         }
     }
+}
+
+fn is_within(scope: &PartitionScope, key: &str) -> bool {
+    scope.covers(&PartitionScope::One(key.to_owned()))
 }
 
 impl Feed for BucketFeed {
@@ -577,6 +666,8 @@ impl Feed for BucketFeed {
             .chain(listed)
             .map(|key| CHANGE_BYTES_FIXED + key.len())
             .chain(ahead)
+            .chain(self.listing.iter().map(|it| it.comparison.pending_bytes()))
+            .chain([self.watch.pending_bytes()])
             .sum()
     }
 }

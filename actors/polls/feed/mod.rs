@@ -8,9 +8,10 @@
 mod bucket;
 mod partitions;
 
-pub use bucket::{BucketFeed, BucketPosition};
-pub use partitions::{PartitionPosition, PartitionPositions, PartitionsFeed, Stage};
+pub use bucket::{BucketFeed, BucketListed, BucketPosition};
+pub use partitions::{ListOptions, PartitionPosition, PartitionPositions, PartitionsFeed, Stage};
 
+use crate::bucket_watch::PartitionSummary;
 use troupe_base::ids::{Partition, PartitionKey, SortKey};
 use troupe_base::knob::Knob;
 use troupe_base::limits::{WATCH_ID_INTERVAL_BYTES, WATCH_ITEM_BYTES_FIXED};
@@ -39,6 +40,9 @@ pub enum FeedEvent<'a, P> {
     /// The current state of the item with this partition and sort key. The state may be a
     /// tombstone.
     Item(&'a Partition, &'a str, &'a Item<'a>),
+    /// A partition that has values, in a listing of [`BucketListed::Partitions`]. The summary is
+    /// `None` if the replicas do not confirm one state.
+    Partition(&'a Partition, Option<PartitionSummary>),
     /// The client now has every write that was acknowledged before the feed began. This event is
     /// sent again after each reset or pruning.
     Ready,

@@ -60,6 +60,8 @@ pub enum Stage {
     Unknown,
     /// The client is receiving the full listing that follows a reset.
     Listing,
+    /// The same, from the greatest sort key to the least.
+    ReverseListing,
     /// The client has everything that its seen marker covers, and receives only changes.
     Following,
     /// The client has everything that its seen marker covers, but may also have deleted items whose
@@ -68,15 +70,24 @@ pub enum Stage {
     Pruning(Option<SortKey>),
 }
 
+/// How a [`PartitionsFeed`] brings a client up to date that cannot resume from its seen marker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ListOptions {
+    /// Whether an expired seen marker leads to pruning instead of a reset. With pruning, the client
+    /// keeps its copy and is told which keys still exist.
+    pub prunes: bool,
+    /// Whether the listing after a reset begins with the greatest sort key. A listing that is
+    /// resumed keeps its direction.
+    pub reverse: bool,
+}
+
 /// A feed of the changes in a fixed list of partitions.
 pub struct PartitionsFeed {
     router: Arc<Router>,
     layout_changes: ChangeListener,
     partitions: Vec<WatchedPartition>,
     stamps: StampKeeper,
-    /// Whether an expired seen marker leads to pruning instead of a reset. With pruning, the client
-    /// keeps its copy and is told which keys still exist.
-    prunes: bool,
+    options: ListOptions,
     unmarked: UnmarkedBytes,
     owes_ready: bool,
     /// Whether to emit a position when the feed has caught up, even if no item has changed.
@@ -134,9 +145,15 @@ impl WatchedPartition {
         let seen = match stage {
             Stage::Following | Stage::Pruning(Some(_)) => seen.clone(),
             Stage::Pruning(None) => seen.lasting(),
-            Stage::Unknown | Stage::Listing => SeenMarker::default(),
+            Stage::Unknown | Stage::Listing | Stage::ReverseListing => SeenMarker::default(),
         };
-        let rest = keys_after(unfinished.as_ref().and_then(|(_, upto)| upto.as_ref()));
+        let mut rest = KeyRange {
+            descending: *stage == Stage::ReverseListing,
+            ..KeyRange::all()
+        };
+        if let Some((_, Some(upto))) = unfinished {
+            rest.pass(upto.as_str());
+        }
         let began = router.shards().time().now().earliest;
         let mut changes = ChangePages::new(router, &self.partition, rest, seen).await?;
         changes.read_ahead(bytes_max).await;
@@ -155,9 +172,14 @@ impl WatchedPartition {
         matches!(self.position.stage, Stage::Pruning(_))
     }
 
-    fn reset(&mut self, router: &Router, reason: ResetReason) {
+    fn reset(&mut self, router: &Router, reason: ResetReason, reverse: bool) {
         let now = router.shards().time().now().earliest;
-        self.position.stage = Stage::Listing;
+        self.position.stage = if reverse {
+            Stage::ReverseListing
+        } else {
+            Stage::Listing
+        };
+        self.reading = None;
         self.position.seen = SeenMarker::default().issued_at(now);
         self.position.unfinished = None;
         self.is_due = true;
@@ -181,13 +203,12 @@ struct Reading {
 
 impl PartitionsFeed {
     /// Creates a feed that resumes each partition from its position. `layout_changes` must signal
-    /// each new layout. If `prunes` is set, an expired seen marker leads to pruning instead of a
-    /// reset.
+    /// each new layout.
     pub fn new(
         router: Arc<Router>,
         layout_changes: ChangeListener,
         partitions: impl IntoIterator<Item = (Partition, PartitionPosition)>,
-        prunes: bool,
+        options: ListOptions,
     ) -> PartitionsFeed {
         let watched = |(partition, position): (Partition, PartitionPosition)| WatchedPartition {
             is_due: true,
@@ -217,7 +238,7 @@ impl PartitionsFeed {
             router,
             layout_changes,
             partitions,
-            prunes,
+            options,
             unmarked: UnmarkedBytes::default(),
             owes_ready: true,
             owes_position: true,
@@ -231,9 +252,9 @@ impl PartitionsFeed {
         let due: Vec<_> = due.take(WATCH_PARTITIONS_AHEAD).collect();
         let bytes_max = PAGE_BYTES_MAX / due.len().max(1);
         let unread = due.into_iter().filter(|watched| watched.reading.is_none());
-        let reads = unread.map(|watched| {
-            watched.begin(&self.router, &self.layout_changes, self.prunes, bytes_max)
-        });
+        let prunes = self.options.prunes;
+        let reads = unread
+            .map(|watched| watched.begin(&self.router, &self.layout_changes, prunes, bytes_max));
         // Return only the first partition's error. A later partition is read again when its turn
         // comes.
         join_all(reads).await.into_iter().next().unwrap_or(Ok(()))
@@ -263,7 +284,8 @@ impl PartitionsFeed {
             is_continued,
             marker,
         } = &mut *reading;
-        let is_listing = self.partitions[at].position.stage == Stage::Listing;
+        let stage = &self.partitions[at].position.stage;
+        let is_listing = matches!(stage, Stage::Listing | Stage::ReverseListing);
         if is_listing {
             self.stamps.advance_next_time();
         }
@@ -407,7 +429,7 @@ impl PartitionsFeed {
         let range = at.map_or(0..self.partitions.len(), |at| at..at + 1);
         self.partitions[range]
             .iter_mut()
-            .for_each(|watched| watched.reset(&self.router, reason));
+            .for_each(|watched| watched.reset(&self.router, reason, self.options.reverse));
         emit(FeedEvent::Reset(
             at.map(|at| &self.partitions[at].partition.key),
             reason,
@@ -444,8 +466,13 @@ impl PartitionsFeed {
     }
 
     fn expire(&mut self, at: usize) {
-        if self.prunes {
-            self.partitions[at].position.stage = Stage::Pruning(None);
+        if self.options.prunes {
+            let position = &mut self.partitions[at].position;
+            // The next read is ascending, so it cannot continue a descending read.
+            if position.stage == Stage::ReverseListing {
+                position.unfinished = None;
+            }
+            position.stage = Stage::Pruning(None);
             self.owes_ready = true;
             self.owes_position = true;
         } else {
@@ -530,15 +557,17 @@ impl Feed for PartitionsFeed {
 
         if let Some(at) = self.first_due() {
             let done = match self.partitions[at].position.stage.clone() {
-                Stage::Pruning(_) if !self.partitions[at].is_due && !self.prunes => {
+                Stage::Pruning(_) if !self.partitions[at].is_due && !self.options.prunes => {
                     Err(PollError::MarkerExpired.into())
                 }
                 Stage::Pruning(after) if !self.partitions[at].is_due => {
                     self.prune(at, after, item_bytes_max, emit).await
                 }
-                Stage::Unknown | Stage::Listing | Stage::Following | Stage::Pruning(_) => {
-                    self.read(at, item_bytes_max, emit).await
-                }
+                Stage::Unknown
+                | Stage::Listing
+                | Stage::ReverseListing
+                | Stage::Following
+                | Stage::Pruning(_) => self.read(at, item_bytes_max, emit).await,
             };
 
             let done = self.stamps.loss_before_expiry(done).await;

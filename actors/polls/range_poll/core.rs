@@ -47,6 +47,9 @@ pub(crate) enum Effect {
     /// Read these keys at all of these replicas. The first replica sends full states, and the rest
     /// send hashes. Then report [`Event::Read`].
     Read(Vec<NodeId>, Vec<SortKey>),
+    /// Like [`Effect::Read`], for the first page of all items in this range, in the range's
+    /// direction.
+    Scan(Vec<NodeId>, KeyRange),
     /// Send these read repairs. If they are slow, also send all their states to the
     /// [`ChangesRead::stand_ins`]. Report [`Event::Repaired`] once [`ChangesRead::is_repaired`]
     /// returns `true` or all repairs have ended.
@@ -68,7 +71,8 @@ pub(crate) enum Event {
     /// The responses to [`Effect::List`], in request order. An entry is `None` if the replica did
     /// not respond.
     Listed(Vec<Option<ChangedKeys>>),
-    /// The result of [`Effect::Read`]: the merged items, or the replica that failed.
+    /// The result of [`Effect::Read`] or [`Effect::Scan`]: the merged items, or the replica that
+    /// failed.
     Read(Result<ItemsRead, NodeId>),
     /// The result of [`Effect::Repair`]: the replicas that have durably stored their repair.
     Repaired(BTreeSet<NodeId>),
@@ -96,7 +100,7 @@ pub(crate) struct ItemsRead {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ChangedPage {
-    /// The items that the client has not seen, tombstones included, ascending by key.
+    /// The items that the client has not seen, tombstones included, in the range's direction.
     pub items: Vec<ItemEntry<'static>>,
     pub is_last: bool,
 }
@@ -124,6 +128,8 @@ enum Phase {
     Idle,
     /// Waiting for the changed keys.
     Listing,
+    /// Waiting for a page of all items.
+    Scanning,
     /// Waiting for the items.
     Reading {
         keys: Vec<SortKey>,
@@ -197,6 +203,12 @@ impl ChangesRead {
         next_marker(&self.seen, &self.replicas, known)
     }
 
+    /// Returns the keys that remain after the pages that were emitted, unless the last page was
+    /// among those.
+    pub(crate) fn rest(&self) -> &KeyRange {
+        &self.rest
+    }
+
     /// Returns the replicas that have served every page so far, or were added by
     /// [`ChangesRead::move_to`].
     pub(crate) fn readers(&self) -> Vec<NodeId> {
@@ -229,6 +241,12 @@ impl ChangesRead {
                 is_last: true,
             })];
         }
+        // If every row counts as changed, as in a listing, there is no need to ask for the keys first.
+        if self.rest.descending || !self.replicas.iter().any(knows_marker) {
+            self.phase = Phase::Scanning;
+            return vec![Effect::Scan(self.readers(), self.rest.clone())];
+        }
+
         self.phase = Phase::Listing;
         let unlisted = self
             .replicas
@@ -279,7 +297,10 @@ impl ChangesRead {
     pub(crate) fn step(&mut self, event: Event) -> Vec<Effect> {
         match (std::mem::replace(&mut self.phase, Phase::Idle), event) {
             (Phase::Listing, Event::Listed(answers)) => self.listed(answers),
-            (Phase::Reading { .. }, Event::Read(Err(node))) => self.lost(node),
+            (Phase::Scanning | Phase::Reading { .. }, Event::Read(Err(node))) => self.lost(node),
+            (Phase::Scanning, Event::Read(Ok(read))) => {
+                self.decide(&vec![ChangedKeys::default(); self.replicas.len()], read)
+            }
             (Phase::Reading { keys, lists, upto }, Event::Read(Ok(mut read))) => {
                 if !self.add_reported_hashes(&mut read, &keys) {
                     self.forget_reported_hashes();
@@ -629,7 +650,8 @@ impl ChangesRead {
     fn emit(&mut self, page: ChangedPage) -> Effect {
         // The merge sorts the items, but keeps a key that a faulty replica has sent twice.
         debug_assert!(
-            page.items.is_sorted_by(|(a, _), (b, _)| a <= b),
+            page.items
+                .is_sorted_by(|(a, _), (b, _)| a == b || (a > b) == self.rest.descending),
             "items are emitted in order"
         );
         self.is_begun = true;

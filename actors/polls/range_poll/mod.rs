@@ -33,7 +33,6 @@ use troupe_quorum::message::{
 };
 use troupe_quorum::page::items::{ItemFilter, ItemsReader, PageQuery, ReadProgress};
 use troupe_quorum::page::key_order::accept_if_in_order;
-use troupe_quorum::page::merge::MergedPage;
 use troupe_quorum::page::{ChangedKeys, PageBudget, PageLimits, Selection, weight};
 use troupe_quorum::range_read::fetch::{MergedPages, PageFailure, merged_pages};
 use troupe_quorum::repair::read_repair;
@@ -116,7 +115,7 @@ pub(crate) enum PagePart<'a> {
     /// The client's next seen marker, emitted only on the first page. The marker is valid only
     /// after the client has received the items of all pages.
     Marker(&'a SeenMarker),
-    /// An item that the client has not seen, in key order. It may be a tombstone.
+    /// An item that the client has not seen, in the range's direction. It may be a tombstone.
     Item(&'a str, &'a Item<'a>),
 }
 
@@ -124,7 +123,8 @@ impl ChangePages {
     /// Starts a read of what has changed in the range `rest` since the marker `seen`.
     ///
     /// If the marker [was issued while the clocks were ahead](is_from_the_future), the read returns
-    /// the whole range, including tombstones.
+    /// the whole range, including tombstones. The range may be descending only if the marker is
+    /// empty.
     pub(crate) async fn new(
         router: &Arc<Router>,
         partition: &Partition,
@@ -585,6 +585,51 @@ fn remote_changes<'r>(
     }
 }
 
+/// The result of [`repair_page`].
+pub(crate) enum Repaired {
+    /// The page is repaired. Contains the keys after the page, unless it was the last page.
+    Page(Option<KeyRange>),
+    /// The items of these replicas could not be read.
+    Failed(BTreeSet<NodeId>),
+}
+
+/// Reads the first page of `range` at each of `nodes` that serves reads of `partition`, and stores
+/// the merged items at a write quorum, as for a page that a client receives.
+pub(crate) async fn repair_page(
+    router: &Router,
+    partition: &Partition,
+    nodes: &BTreeSet<NodeId>,
+    range: KeyRange,
+    item_bytes_max: usize,
+) -> Result<Repaired, ReadError> {
+    let layout = router.layout();
+    let quorums = PollQuorums::of(&layout, partition.shard());
+    let mut asked = quorums.read.nodes.to_vec();
+    asked.retain(|node| nodes.contains(node));
+    if asked.len() < quorums.read.read_quorum {
+        return Err(ReadError::Unavailable);
+    }
+
+    // The first replica sends the values, so prefer the local replica.
+    asked.sort_by_key(|node| *node != router.node());
+    let whole = |node: &NodeId| ReplicaChanges::unreported(*node, RowsSince::Everything);
+    let replicas = asked.iter().map(whole).collect();
+    let mut read = ChangesRead::new(range, SeenMarker::default(), replicas, quorums);
+    let limits = PageLimits {
+        item_bytes_max,
+        ..PageLimits::default()
+    };
+    let page = quorum_page(router, partition, &mut read, limits).await;
+
+    let readers = read.readers();
+    asked.retain(|node| !readers.contains(node));
+    if !asked.is_empty() {
+        return Ok(Repaired::Failed(asked.into_iter().collect()));
+    }
+    let rest = (!page?.is_last).then(|| read.rest().clone());
+    Ok(Repaired::Page(rest))
+}
+
 async fn quorum_page(
     router: &Router,
     partition: &Partition,
@@ -602,13 +647,10 @@ async fn quorum_page(
                     Event::Listed(join_all(since.into_iter().map(list)).await)
                 }
                 Effect::Read(nodes, keys) => {
-                    match read_items(router, &nodes, partition, keys, limits).await {
-                        Ok(items) => Event::Read(Ok(items)),
-                        Err(PageFailure::Replica(node)) => Event::Read(Err(node)),
-                        Err(PageFailure::TooLarge(bytes)) => {
-                            return Err(ReadError::TooLarge(bytes));
-                        }
-                    }
+                    read_items(router, &nodes, partition, Selection::Keys(keys), limits).await?
+                }
+                Effect::Scan(nodes, range) => {
+                    read_items(router, &nodes, partition, Selection::Range(range), limits).await?
                 }
                 Effect::Repair(repairs) => {
                     Event::Repaired(store_page(router, partition, read, &repairs).await)
@@ -666,15 +708,15 @@ async fn changed_keys(
     })
 }
 
+/// Executes [`Effect::Read`] or [`Effect::Scan`].
 async fn read_items(
     router: &Router,
     nodes: &[NodeId],
     partition: &Partition,
-    keys: Vec<SortKey>,
+    selection: Selection,
     limits: PageLimits,
-) -> Result<ItemsRead, PageFailure> {
-    let keys = Selection::Keys(keys);
-    let queries = &[PageQuery::new(&keys, limits.items_max, true)];
+) -> Result<Event, ReadError> {
+    let queries = &[PageQuery::new(&selection, limits.items_max, true)];
     let request = PageRequest {
         partition: partition.hash,
         queries,
@@ -683,21 +725,22 @@ async fn read_items(
 
     let MergedPages {
         mut pages, hashes, ..
-    } = merged_pages(router, nodes, request, true).await?;
-    let MergedPage {
-        page,
-        repairs,
-        clock,
-    } = pages.pop().ok_or(PageFailure::Replica(nodes[0]))?;
-    let upto = page.upto.map(Cow::into_owned);
-    Ok(ItemsRead {
-        items: page.items,
-        upto,
-        differing: repairs,
-        clock,
+    } = match merged_pages(router, nodes, request, true).await {
+        Ok(merged) => merged,
+        Err(PageFailure::Replica(node)) => return Ok(Event::Read(Err(node))),
+        Err(PageFailure::TooLarge(bytes)) => return Err(ReadError::TooLarge(bytes)),
+    };
+    let Some(merged) = pages.pop() else {
+        return Ok(Event::Read(Err(nodes[0])));
+    };
+    Ok(Event::Read(Ok(ItemsRead {
+        items: merged.page.items,
+        upto: merged.page.upto.map(Cow::into_owned),
+        differing: merged.repairs,
+        clock: merged.clock,
         hashes,
         time: router.shards().time().now(),
-    })
+    })))
 }
 
 /// Executes [`Effect::Repair`]: sends the read repairs and waits until enough replicas store the

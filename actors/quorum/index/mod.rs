@@ -239,7 +239,9 @@ async fn ask_all(
     }
 }
 
-async fn partitions_at(
+/// Reads the first page of the partitions in `range` that `node` stores. Returns `None` if the node
+/// does not return a page.
+pub async fn partitions_at(
     router: &Router,
     node: NodeId,
     bucket: BucketId,

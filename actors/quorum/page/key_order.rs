@@ -39,7 +39,7 @@ impl Selection {
 }
 
 /// Like [`Selection::has_page`], for a range of sort keys or partition keys.
-pub(crate) fn is_page_of_range<'k>(
+pub fn is_page_of_range<'k>(
     range: &KeyRange,
     keys: impl IntoIterator<Item = &'k str>,
     upto: Option<&str>,

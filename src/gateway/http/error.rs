@@ -246,6 +246,12 @@ pub enum ApiError {
         r#"'partitions' must be a JSON list of one or more partition keys, such as ["notes","tags"], and cannot be combined with 'prefix'"#
     )]
     WatchedPartitions,
+    #[error("a watch accepts '{option}' only {with} 'partitions'")]
+    WatchOption {
+        option: &'static str,
+        /// Either "with" or "without".
+        with: &'static str,
+    },
     #[error(
         "an event id may have {WATCH_ID_BYTES_MAX} bytes and {WATCH_ID_PARTS_MAX} parts: join fewer ids and stamps, and add the others to the id that this watch returns"
     )]
@@ -385,6 +391,7 @@ impl ApiError {
             | E::IdempotencyKey
             | E::IdWithoutCondition
             | E::WatchedPartitions
+            | E::WatchOption { .. }
             | E::EventIdTooLong
             | E::ConditionalBatch { .. }
             | E::TooManyElements { .. }

@@ -20,7 +20,7 @@ pub(crate) const NON_MONOTONIC_HEADER: HeaderName =
 
 /// The names of all query parameters, JSON fields and conditional headers of the API, in lower case
 /// and without separators. Must stay sorted for binary search.
-const NAMES: [&str; 58] = [
+const NAMES: [&str; 59] = [
     "add",
     "allpartitions",
     "cancel",
@@ -69,6 +69,7 @@ const NAMES: [&str; 58] = [
     "stamp",
     "start",
     "subject",
+    "tags",
     "take",
     "timeout",
     "tokens",

@@ -194,7 +194,12 @@ fn check_watch(watch: Result<WatchQuery, ApiError>) {
         return;
     };
     accepted(watch.keys());
-    let ids = BucketEventIds::new(TokenKey::new(&[0; 32]), BucketId([0; 32]), "");
+    let ids = BucketEventIds::new(
+        TokenKey::new(&[0; 32]),
+        BucketId([0; 32]),
+        &troupe_control::PartitionScope::ALL,
+        troupe_polls::feed::BucketListed::Items,
+    );
     let _ = watch.last_event_id.map(|id| ids.open(&id));
 }
 

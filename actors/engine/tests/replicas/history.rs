@@ -8,12 +8,13 @@ use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::ANTI_ENTROPY_INTERVAL_MS;
 use troupe_causality::{Context, StoreChange, Timeline, Value};
+use troupe_control::PartitionScope;
 use troupe_control::layout::ShardSet;
 use troupe_control::{Command, KeyId, Limits, SecretKey};
 use troupe_in_memory_cluster::{
     BUCKET, Cluster, partition, until, with_cluster, with_nodes, with_paused_time,
 };
-use troupe_polls::feed::{BucketPosition, Feed, FeedEvent};
+use troupe_polls::feed::{BucketListed, BucketPosition, Feed, FeedEvent};
 use troupe_quorum::history::covered_shards;
 use troupe_quorum::message::{HistoryPurpose, HistoryQuery};
 use troupe_shard::{ShardLimits, Transition};
@@ -68,7 +69,12 @@ fn pages_that_were_read_ahead_are_read_again_if_their_replicas_may_have_gone_bac
         let list = list_feed(replicas, &PARTITIONS, &Vec::new(), false);
         assert_eq!(failures_of_a_listing(&cluster, list).await, 1);
 
-        let bucket = replicas.bucket_feed(BUCKET, String::new(), BucketPosition::default());
+        let bucket = replicas.bucket_feed(
+            BUCKET,
+            PartitionScope::ALL,
+            BucketListed::Items,
+            BucketPosition::default(),
+        );
         assert_eq!(failures_of_a_listing(&cluster, bucket).await, 1);
     });
 }

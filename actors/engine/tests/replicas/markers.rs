@@ -127,7 +127,10 @@ fn a_watch_that_stayed_connected_resumes_without_a_reset() {
             let mut emit = |event: FeedEvent<'_, PartitionPositions>| match event {
                 FeedEvent::Reset(..) => resets += 1,
                 FeedEvent::Position(reached) => markers.clone_from(reached),
-                FeedEvent::Item(..) | FeedEvent::Prune { .. } | FeedEvent::Ready => {}
+                FeedEvent::Item(..)
+                | FeedEvent::Partition(..)
+                | FeedEvent::Prune { .. }
+                | FeedEvent::Ready => {}
             };
             while !feed
                 .next_page(usize::MAX, &mut emit)

@@ -5,6 +5,7 @@
 mod faults;
 mod oracle;
 mod returning;
+mod skipped;
 pub(crate) mod subscriber;
 
 use crate::queues::simulate;
@@ -19,8 +20,9 @@ use std::time::Duration;
 use subscriber::{Scope, Subscriber};
 use tokio::time::{Instant, sleep, timeout};
 use troupe_causality::{Context, Value};
+use troupe_control::PartitionScope;
 use troupe_in_memory_cluster::{BUCKET, Cluster, texts};
-use troupe_polls::feed::{BucketPosition, Feed, FeedEvent};
+use troupe_polls::feed::{BucketListed, BucketPosition, Feed, FeedEvent};
 use troupe_test_fakes::effort::seeds;
 use troupe_test_fakes::effort::tried;
 
@@ -336,16 +338,21 @@ fn a_write_that_only_a_lost_replica_has_logged_is_delivered_later_without_a_rese
     let observed = simulate(REPLICAS as u8, async |cluster| {
         let replica = &cluster.nodes[0];
         let gateway = &cluster.nodes[REPLICAS];
-        let mut feed =
-            gateway
-                .replicas
-                .bucket_feed(BUCKET, String::new(), BucketPosition::default());
+        let mut feed = gateway.replicas.bucket_feed(
+            BUCKET,
+            PartitionScope::ALL,
+            BucketListed::Items,
+            BucketPosition::default(),
+        );
         let mut resets = 0;
         let mut keys = BTreeSet::new();
         let mut emit = |event: FeedEvent<'_, BucketPosition>| match event {
             FeedEvent::Reset(..) => resets += 1,
             FeedEvent::Item(_, sort_key, _) => _ = keys.insert(sort_key.to_owned()),
-            FeedEvent::Prune { .. } | FeedEvent::Ready | FeedEvent::Position(_) => {}
+            FeedEvent::Partition(..)
+            | FeedEvent::Prune { .. }
+            | FeedEvent::Ready
+            | FeedEvent::Position(_) => {}
         };
         let follow = async {
             loop {
@@ -403,7 +410,8 @@ fn a_listing_emits_no_state_that_is_older_than_one_from_the_logs() {
         }
         let mut feed = cluster.nodes[REPLICAS].replicas.bucket_feed(
             BUCKET,
-            String::new(),
+            PartitionScope::ALL,
+            BucketListed::Items,
             BucketPosition::default(),
         );
         let copy = std::sync::Mutex::new(Items::new());

@@ -9,12 +9,16 @@ use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::sleep;
+use troupe_base::change_signal::ChangeListener;
 use troupe_base::clock::wall_now;
 use troupe_base::ids::{SortKey, WriterId};
 use troupe_causality::{SeenMarker, Value};
+use troupe_control::PartitionScope;
 use troupe_control::layout::ShardSet;
 use troupe_in_memory_cluster::{BUCKET, Cluster, partition, texts};
-use troupe_polls::feed::{BucketPosition, Feed, FeedEvent, PartitionPositions, ResetReason};
+use troupe_polls::feed::{
+    BucketListed, BucketPosition, Feed, FeedEvent, ListOptions, PartitionPositions, ResetReason,
+};
 use troupe_shard::{Removal, ShardLimits};
 use troupe_store::SequenceNumber;
 
@@ -140,6 +144,7 @@ struct Device<P> {
     position: P,
     resets: Vec<ResetReason>,
     items: usize,
+    reverse: bool,
 }
 
 impl<P: Clone + Send> Device<P> {
@@ -183,7 +188,7 @@ impl<P: Clone + Send> Device<P> {
                 after.is_some_and(is_upto) || !upto.is_none_or(is_upto) || kept.contains(key)
             }),
             FeedEvent::Position(position) => self.position = position.clone(),
-            FeedEvent::Ready => {}
+            FeedEvent::Partition(..) | FeedEvent::Ready => {}
         }
     }
 }
@@ -196,12 +201,14 @@ impl Device<PartitionPositions> {
         prunes: bool,
         events_max: usize,
     ) -> bool {
-        let feed = list_feed(
-            &store.cluster.nodes[node].replicas,
-            &["pk"],
-            &self.position,
+        let position = self.position.first().map_or_default(|(_, it)| it.clone());
+        let list = [(partition("pk"), position)];
+        let options = ListOptions {
             prunes,
-        );
+            reverse: self.reverse,
+        };
+        let replicas = &store.cluster.nodes[node].replicas;
+        let feed = replicas.partitions_feed(ChangeListener::default(), list, options);
         self.receive(feed, events_max).await
     }
 
@@ -228,7 +235,8 @@ impl Device<BucketPosition> {
     async fn connect(&mut self, store: &Store, events_max: usize) -> bool {
         let feed = store.cluster.nodes[0].replicas.bucket_feed(
             BUCKET,
-            String::new(),
+            PartitionScope::ALL,
+            BucketListed::Items,
             self.position.clone(),
         );
         self.receive(feed, events_max).await
@@ -415,6 +423,7 @@ fn is_whole_at_every_ready(seed: u64) -> bool {
                 store.expire().await;
             }
             let node = random.random_range(0..=store.replicas);
+            device.reverse = random.random_bool(0.5);
             let events_max = if step == 1 {
                 usize::MAX
             } else {

@@ -7,9 +7,12 @@ use std::cell::RefCell;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use troupe_base::change_signal::ChangeListener;
+use troupe_control::PartitionScope;
 use troupe_data_plane::Replicas;
 use troupe_in_memory_cluster::{BUCKET, partition, texts};
-use troupe_polls::feed::{Feed, FeedEvent, PartitionPositions, PartitionsFeed};
+use troupe_polls::feed::{
+    BucketListed, Feed, FeedEvent, ListOptions, PartitionPositions, PartitionsFeed,
+};
 
 /// What the gateway waits after a page that found too few replicas.
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
@@ -55,6 +58,7 @@ impl<P: Clone> Received<P> {
                 texts(item),
             ),
             FeedEvent::Prune { .. } => panic!("this subscriber does not prune"),
+            FeedEvent::Partition(..) => panic!("this subscriber lists items"),
             FeedEvent::Ready => Received::Ready,
             FeedEvent::Position(position) => Received::Position(position.clone()),
         }
@@ -98,11 +102,12 @@ pub(crate) fn list_feed(
             marker.map_or_default(|(_, marker)| marker.clone()),
         )
     };
-    replicas.partitions_feed(
-        ChangeListener::default(),
-        keys.iter().map(with_marker),
+    let list = keys.iter().map(with_marker);
+    let options = ListOptions {
         prunes,
-    )
+        reverse: false,
+    };
+    replicas.partitions_feed(ChangeListener::default(), list, options)
 }
 
 impl Run {
@@ -117,7 +122,12 @@ impl Run {
         match scope {
             Scope::Bucket => {
                 let open = |replicas: Replicas, position| {
-                    replicas.bucket_feed(BUCKET, PREFIX.to_owned(), position)
+                    replicas.bucket_feed(
+                        BUCKET,
+                        PartitionScope::Under(PREFIX.to_owned()),
+                        BucketListed::Items,
+                        position,
+                    )
                 };
                 self.keep_connecting(subscriber, is_restless, open).await;
             }

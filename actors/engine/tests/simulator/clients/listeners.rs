@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use troupe_base::ids::NodeId;
 use troupe_causality::{Item, SeenMarker};
 use troupe_in_memory_cluster::partition;
-use troupe_polls::feed::{BucketPosition, Feed, PartitionPositions};
+use troupe_polls::feed::{BucketListed, BucketPosition, Feed, PartitionPositions};
 use troupe_polls::poll::core::Event;
 use troupe_polls::range_poll::RangeChange;
 use troupe_quorum::ReadError;
@@ -74,7 +74,8 @@ pub(super) async fn listen(client: &Client) -> Served {
         }
         2 => {
             run.note("listens to the bucket");
-            watch(run, bucket_feed(client, BucketPosition::default())).await;
+            let feed = bucket_feed(client, BucketListed::Items, BucketPosition::default());
+            watch(run, feed).await;
         }
         _ => {
             run.note("listens to a list");

@@ -17,9 +17,11 @@ use tokio::time::{Instant, sleep};
 use troupe_base::ids::{PartitionKey, SortKey};
 use troupe_base::knob::Knob;
 use troupe_causality::Item;
+use troupe_control::PartitionScope;
 use troupe_in_memory_cluster::{BUCKET, partition};
 use troupe_polls::feed::{
-    BucketFeed, BucketPosition, Feed, FeedEvent, PartitionPositions, PartitionsFeed, ResetReason,
+    BucketFeed, BucketListed, BucketPosition, Feed, FeedEvent, ListOptions, PartitionPositions,
+    PartitionsFeed, ResetReason,
 };
 
 /// Far more than the few items of a partition need.
@@ -58,7 +60,7 @@ pub(super) async fn watch(client: &Client) -> Served {
     if run.draw(3) == 0
         && let Ok(mut device) = devices.of_bucket.try_lock()
     {
-        let open = |position| bucket_feed(client, position);
+        let open = |position| bucket_feed(client, BucketListed::Items, position);
         return device.connect(run, "the bucket", open).await;
     }
 
@@ -74,13 +76,18 @@ pub(super) async fn watch(client: &Client) -> Served {
 }
 
 /// A watch of the longest prefix that the followed partitions have in common.
-pub(super) fn bucket_feed(client: &Client, position: BucketPosition) -> BucketFeed {
+pub(super) fn bucket_feed(
+    client: &Client,
+    listed: BucketListed,
+    position: BucketPosition,
+) -> BucketFeed {
     let prefix = match client.run.plan.followed {
         [only] => *only,
         _ => "app/",
     };
     let replicas = &client.engine.replicas;
-    replicas.bucket_feed(BUCKET, prefix.to_owned(), position)
+    let scope = PartitionScope::Under(prefix.to_owned());
+    replicas.bucket_feed(BUCKET, scope, listed, position)
 }
 
 /// A watch of the list of the followed partitions.
@@ -97,7 +104,9 @@ pub(super) fn list_feed(
     };
     let list = run.plan.followed.iter().map(resumed);
     let layouts = engine.control.layout_changes();
-    engine.replicas.partitions_feed(layouts, list, prunes)
+    let reverse = run.draw(2) == 0;
+    let options = ListOptions { prunes, reverse };
+    engine.replicas.partitions_feed(layouts, list, options)
 }
 
 impl<P: Clone + Send> Device<P> {
@@ -241,6 +250,7 @@ impl<P: Clone + Send> Device<P> {
                 let is_in_range = !after.is_some_and(is_upto) && upto.is_none_or(is_upto);
                 name != partition.as_str() || !is_in_range || kept.contains(key)
             }),
+            FeedEvent::Partition(..) => panic!("a device receives items"),
             FeedEvent::Position(position) => self.position = position.clone(),
             FeedEvent::Ready => self.is_ready.store(true, Relaxed),
         }

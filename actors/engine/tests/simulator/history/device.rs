@@ -8,9 +8,13 @@ use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::ids::SortKey;
 use troupe_causality::{Context, HistoryStamp, SeenMarker, Value};
+use troupe_control::PartitionScope;
 use troupe_engine::Engine;
 use troupe_in_memory_cluster::{BUCKET, partition};
-use troupe_polls::feed::{BucketPosition, Feed, FeedEvent, PartitionPosition, ResetReason, Stage};
+use troupe_polls::feed::{
+    BucketListed, BucketPosition, Feed, FeedEvent, ListOptions, PartitionPosition, ResetReason,
+    Stage,
+};
 use troupe_polls::range_poll::RangeChange;
 use troupe_quorum::ReadError;
 use troupe_shard::{ItemWrite, PollError};
@@ -95,11 +99,20 @@ impl Cursor {
             Cursor::Marker(marker) => poll(engine, marker).await,
             Cursor::List(position) => {
                 let list = [(partition(NOTES), position.clone())];
-                let feed = replicas.partitions_feed(engine.control.layout_changes(), list, true);
+                let options = ListOptions {
+                    prunes: true,
+                    reverse: false,
+                };
+                let feed = replicas.partitions_feed(engine.control.layout_changes(), list, options);
                 watch(feed, items_max, |next| *position = next[0].1.clone()).await
             }
             Cursor::Bucket(position) => {
-                let feed = replicas.bucket_feed(BUCKET, NOTES.to_owned(), position.clone());
+                let feed = replicas.bucket_feed(
+                    BUCKET,
+                    PartitionScope::Under(NOTES.to_owned()),
+                    BucketListed::Items,
+                    position.clone(),
+                );
                 watch(feed, items_max, |next| *position = next.clone()).await
             }
         }
@@ -127,7 +140,7 @@ async fn watch<F: Feed>(
             FeedEvent::Position(position) => save(position),
             FeedEvent::Item(_, key, _) => received.add(key),
             FeedEvent::Prune { .. } => received.has_news = true,
-            FeedEvent::Ready => {}
+            FeedEvent::Partition(..) | FeedEvent::Ready => {}
         };
         match feed.next_page(usize::MAX, &mut apply).await {
             Ok(true) => break,

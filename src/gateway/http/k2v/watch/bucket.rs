@@ -1,4 +1,5 @@
-//! Renders the change feed of a whole bucket as server-sent events.
+//! Renders the change feed of a whole bucket as server-sent events. A tag watch gets a
+//! `partition` event without a tag in place of a partition's changed items.
 //!
 //! ```text
 //! id   = stamp ("." part)+ ["~" partition key "~" sort key]
@@ -20,18 +21,18 @@ use crate::http::limits::{WATCH_LOGS_MAX, WATCH_LOGS_PER_SEAL, WATCH_SENT_ITEMS}
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use std::hash::{BuildHasher, RandomState};
-use troupe_base::ids::{BucketId, PartitionHash, WriterId};
+use troupe_base::ids::{BucketId, Partition, PartitionHash, WriterId};
 use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
-use troupe_causality::{SeenMarker, TokenKey};
+use troupe_causality::{Item, SeenMarker, TokenKey};
+use troupe_control::PartitionScope;
 use troupe_control::layout::ShardSet;
 use troupe_data_plane::BucketOrigin;
-use troupe_polls::feed::{BucketFeed, BucketPosition, FeedEvent, ResetReason};
+use troupe_polls::feed::{BucketFeed, BucketListed, BucketPosition, FeedEvent, ResetReason};
 use troupe_shard::{LogId, LogPosition};
-
-const PURPOSE: &str = "event id";
 
 pub(super) struct BucketEvents {
     ids: BucketEventIds,
+    listed: BucketListed,
     /// The latest position that the feed has reported.
     position: Option<BucketPosition>,
     /// Whether the client has received an event since its last event id, and therefore needs a new
@@ -42,27 +43,34 @@ pub(super) struct BucketEvents {
     /// before the next item, because the client needs its history stamp for that item.
     is_id_stale: bool,
     hasher: RandomState,
-    /// Hashes of recently sent item events, used to suppress duplicates. The slot is chosen by a
+    /// Hashes of recently sent item states, used to suppress duplicates. The slot is chosen by a
     /// hash of the item's key.
     sent: Vec<u64>,
+    /// The partition whose change a tag watch has last announced in the current page.
+    announced: Option<PartitionHash>,
 }
 
 impl BucketEvents {
-    /// Opens the change feed for the partitions whose keys begin with `prefix`, resuming from the
-    /// event id `last_id` if that is valid. `prefix` must already be restricted to what the
-    /// request's grant allows.
+    /// Opens the change feed for `partitions`, resuming from the event id `last_id` if that is
+    /// valid. `partitions` must already be restricted to what the request's grant allows.
     pub(super) async fn resume(
         service: &Service,
         request: &Admitted<'_>,
-        prefix: String,
+        partitions: PartitionScope,
+        listed: BucketListed,
         last_id: &str,
     ) -> Result<Rendered<BucketEvents>, ApiError> {
         let bucket = request.grant.bucket();
-        let ids = BucketEventIds::new(request.control.token_key.clone(), bucket, &prefix);
+        let ids = BucketEventIds::new(
+            request.control.token_key.clone(),
+            bucket,
+            &partitions,
+            listed,
+        );
         let mut position = ids.open(last_id);
         if position.is_none() && !last_id.is_empty() {
             let origin = service.origin(request).await?;
-            position = origin.and_then(|origin| translate(&origin, &prefix, last_id));
+            position = origin.and_then(|origin| translate(&origin, &partitions, listed, last_id));
         }
 
         let without_position = match position {
@@ -72,25 +80,69 @@ impl BucketEvents {
         };
         let position = position.unwrap_or_default();
         Ok(Rendered {
-            feed: service.replicas.bucket_feed(bucket, prefix, position),
+            feed: service
+                .replicas
+                .bucket_feed(bucket, partitions, listed, position),
             events: BucketEvents {
                 ids,
+                listed,
                 position: None,
                 owes_id: false,
                 is_id_stale: false,
                 hasher: RandomState::new(),
                 sent: Vec::new(),
+                announced: None,
             },
             without_position,
         })
+    }
+
+    /// Appends the event that tells the client of the state `item`, unless the client has just been
+    /// told. Every replica logs the same write, each at a different time.
+    fn push_item(
+        &mut self,
+        out: &mut Vec<u8>,
+        partition: &Partition,
+        sort_key: &str,
+        item: &Item<'_>,
+    ) {
+        self.owes_id = true;
+        self.sent.resize(WATCH_SENT_ITEMS, 0);
+        let key = (partition.hash, sort_key);
+        let slot = self.hasher.hash_one(key) as usize % WATCH_SENT_ITEMS;
+        // Only the first hash covers an expiry, and only the second a change of the expiry time.
+        let state = (key, item.state_hash(), item.written_hash());
+        let state = self.hasher.hash_one(state);
+        if std::mem::replace(&mut self.sent[slot], state) == state {
+            return;
+        }
+
+        let event: FeedEvent<'_, ()> = match self.listed {
+            BucketListed::Items => FeedEvent::Item(partition, sort_key, item),
+            // The client receives the page as a whole, so one event covers all items of the page.
+            BucketListed::Partitions if self.announced == Some(partition.hash) => return,
+            BucketListed::Partitions => {
+                self.announced = Some(partition.hash);
+                FeedEvent::Partition(partition, None)
+            }
+        };
+        if std::mem::take(&mut self.is_id_stale) {
+            self.renew_id(out);
+        }
+        push_event(out, &event, &self.ids.tokens);
     }
 }
 
 /// Converts an event id that was issued before the bucket was restored from a backup. The resulting
 /// position contains only the translated history stamp, so the feed reports it as expired or lost.
 /// Returns `None` if the id is not valid for the backup.
-fn translate(origin: &BucketOrigin, prefix: &str, id: &str) -> Option<BucketPosition> {
-    let scope = scope(PURPOSE, origin.backup.bucket, prefix);
+fn translate(
+    origin: &BucketOrigin,
+    partitions: &PartitionScope,
+    listed: BucketListed,
+    id: &str,
+) -> Option<BucketPosition> {
+    let scope = scope_of(origin.backup.bucket, partitions, listed);
     let (stamp, _) = id.split_once('.')?;
     let stamp = open_stamps(&origin.backup.marker_keys, scope, stamp)?.pop()?;
     Some(BucketPosition {
@@ -99,31 +151,28 @@ fn translate(origin: &BucketOrigin, prefix: &str, id: &str) -> Option<BucketPosi
     })
 }
 
+/// Returns the hash that binds event ids to one kind of watch on `partitions`.
+fn scope_of(bucket: BucketId, partitions: &PartitionScope, listed: BucketListed) -> PartitionHash {
+    let purpose = match (listed, partitions) {
+        (BucketListed::Items, _) => "event id",
+        (BucketListed::Partitions, PartitionScope::Under(_)) => "all tags",
+        (BucketListed::Partitions, PartitionScope::One(_)) => "one tag ",
+    };
+    scope(purpose, bucket, partitions.name())
+}
+
 impl Render for BucketEvents {
     type Feed = BucketFeed;
 
     fn push(&mut self, out: &mut Vec<u8>, event: FeedEvent<'_, BucketPosition>) {
-        let start = out.len();
-        push_event(out, &event, &self.ids.tokens);
-        self.owes_id |= out.len() > start;
+        if !matches!(event, FeedEvent::Item(..) | FeedEvent::Position(_)) {
+            push_event(out, &event, &self.ids.tokens);
+            self.owes_id = true;
+        }
 
         match event {
-            // Suppress duplicates: every replica logs the same write, each at a different time.
-            FeedEvent::Item(partition, sort_key, _) => {
-                self.sent.resize(WATCH_SENT_ITEMS, 0);
-                let slot =
-                    self.hasher.hash_one((partition.hash, sort_key)) as usize % WATCH_SENT_ITEMS;
-                let event = self.hasher.hash_one(&out[start..]);
-                let is_repeated = self.sent[slot] == event;
-                self.sent[slot] = event;
-
-                if is_repeated {
-                    out.truncate(start);
-                } else if std::mem::take(&mut self.is_id_stale) {
-                    let item = out.split_off(start);
-                    self.renew_id(out);
-                    out.extend(item);
-                }
+            FeedEvent::Item(partition, sort_key, item) => {
+                self.push_item(out, partition, sort_key, item);
             }
             FeedEvent::Reset(.., position) => {
                 self.sent.clear();
@@ -141,8 +190,12 @@ impl Render for BucketEvents {
                     self.renew_id(out);
                 }
             }
-            FeedEvent::Prune { .. } | FeedEvent::Ready => {}
+            FeedEvent::Partition(..) | FeedEvent::Prune { .. } | FeedEvent::Ready => {}
         }
+    }
+
+    fn begin_page(&mut self) {
+        self.announced = None;
     }
 
     fn renew_id(&self, out: &mut Vec<u8>) {
@@ -155,18 +208,23 @@ impl Render for BucketEvents {
 /// Encodes and decodes the event ids of a watch on a bucket, for one partition key prefix.
 #[derive(Debug)]
 pub struct BucketEventIds {
-    /// A hash of the bucket and prefix. The parts of an id are sealed with it, so they are invalid
-    /// for any other bucket or prefix.
+    /// A hash of the bucket, the prefix and the kind of watch. The parts of an id are sealed with
+    /// it, so they are invalid for any other watch.
     scope: PartitionHash,
     pub(super) tokens: TokenKey,
 }
 
 impl BucketEventIds {
-    /// Creates the event id codec for `bucket` and `prefix`. Its ids are valid on every node that
+    /// Creates the event id codec for `partitions` of `bucket`. Its ids are valid on every node that
     /// has the same key `tokens`.
-    pub fn new(tokens: TokenKey, bucket: BucketId, prefix: &str) -> BucketEventIds {
+    pub fn new(
+        tokens: TokenKey,
+        bucket: BucketId,
+        partitions: &PartitionScope,
+        listed: BucketListed,
+    ) -> BucketEventIds {
         BucketEventIds {
-            scope: scope(PURPOSE, bucket, prefix),
+            scope: scope_of(bucket, partitions, listed),
             tokens,
         }
     }
@@ -239,7 +297,11 @@ mod tests {
             logs: Vec<(u64, u64)>, nodes: u8, listed_upto: Option<(String, String)>,
         ) {
             let tokens = TokenKey::new(&[1; 32]);
-            let ids = |prefix| BucketEventIds::new(tokens.clone(), BucketId([2; 32]), prefix);
+            let ids = |prefix: &str| {
+                let partitions = PartitionScope::of_prefix(prefix);
+                let listed = BucketListed::Items;
+                BucketEventIds::new(tokens.clone(), BucketId([2; 32]), &partitions, listed)
+            };
             let log = |(log, offset)| LogPosition { log: LogId(log), offset };
             let position = BucketPosition {
                 logs: logs.into_iter().map(log).collect(),

@@ -10,8 +10,9 @@
 
 use crate::http::json::{push_base64, push_optional, push_string};
 use crate::http::k2v::item_json::{ItemFields, push_item, push_value_tokens};
-use troupe_base::ids::{PartitionKey, SortKey};
+use troupe_base::ids::{PartitionHash, PartitionKey, SortKey};
 use troupe_causality::TokenKey;
+use troupe_polls::bucket_watch::PartitionSummary;
 use troupe_polls::feed::{FeedEvent, ResetReason};
 
 const END: &[u8] = b"\n\n";
@@ -39,6 +40,14 @@ pub(super) fn push_event<P>(out: &mut Vec<u8>, event: &FeedEvent<'_, P>, tokens:
                 },
             );
             out[brace] = b',';
+        }
+        FeedEvent::Partition(partition, summary) => {
+            out.extend_from_slice(b"event: partition\ndata: {\"pk\":");
+            push_string(out, partition.key.as_str());
+            out.extend_from_slice(br#","tag":"#);
+            let tag = summary.map(|summary| tag_of(partition.hash, summary, tokens));
+            push_optional(out, tag.as_deref());
+            out.push(b'}');
         }
         FeedEvent::Reset(partition, reason, _) => {
             out.extend_from_slice(b"event: reset\ndata: {\"pk\":");
@@ -76,6 +85,22 @@ pub(super) fn push_event<P>(out: &mut Vec<u8>, event: &FeedEvent<'_, P>, tokens:
         FeedEvent::Position(_) => return,
     }
     out.extend_from_slice(END);
+}
+
+/// Returns the tag of a partition. It covers the counters too, because the digest does not change
+/// when a value expires.
+fn tag_of(partition: PartitionHash, summary: PartitionSummary, tokens: &TokenKey) -> String {
+    let PartitionSummary { digest, counters } = summary;
+    let words = [
+        digest,
+        counters.entries,
+        counters.conflicts,
+        counters.values,
+        counters.bytes,
+    ];
+    let state = words.map(u64::to_be_bytes);
+    let tag = tokens.partition_tag(partition, state.as_flattened());
+    format!("{tag:016x}")
 }
 
 /// Returns the 64-bit FNV-1a hash of a key, for the `keep` list of a `prune` event. Any client can

@@ -4,7 +4,7 @@
 //! id       = group ("." group)*
 //! group    = stamp ("." position)+            mostly one, with a position for each partition
 //! position = seen marker ["~" stage "~" key ["~" seen marker "~" key]]
-//! stage    = "l" | "f" | "p"                  listing, following, pruning after the key
+//! stage    = "l" | "r" | "f" | "p"            listing, in reverse, following, pruning after the key
 //! ```
 //!
 //! Each seen marker is sealed for its partition, so the event id needs no partition keys and stays
@@ -183,6 +183,7 @@ impl ListEventIds {
             Stage::Following if position.unfinished.is_none() => {}
             Stage::Following => fields.push("f~".to_owned()),
             Stage::Unknown | Stage::Listing => fields.push("l~".to_owned()),
+            Stage::ReverseListing => fields.push("r~".to_owned()),
             Stage::Pruning(after) => {
                 fields.extend(["p".to_owned(), encode_sort_key(after.as_ref())]);
             }
@@ -274,6 +275,7 @@ fn open_position(
     let stage = match fields.next().zip(fields.next()) {
         None | Some(("f", _)) => Stage::Following,
         Some(("l", _)) => Stage::Listing,
+        Some(("r", _)) => Stage::ReverseListing,
         Some(("p", after)) => Stage::Pruning(decode_sort_key(after)),
         Some(_) => return None,
     };
@@ -384,12 +386,12 @@ mod tests {
     proptest! {
         #[test]
         fn a_position_is_read_as_it_was_written_and_only_for_its_partition(
-            stage in 0..3_usize, after: String, upto: Option<String>,
+            stage in 0..4_usize, after: String, upto: Option<String>,
             stamps in 0..3_u64, nodes in 1..200_u8,
         ) {
             let pruning = Stage::Pruning(SortKey::new(&after).ok());
             let position = PartitionPosition {
-                stage: [Stage::Listing, Stage::Following, pruning][stage].clone(),
+                stage: [Stage::Listing, Stage::ReverseListing, Stage::Following, pruning][stage].clone(),
                 seen: marker(1),
                 unfinished: upto.map(|upto| (marker(2), SortKey::new(&upto).ok())),
                 stamps: (0..stamps).map(|at| stamp_of(nodes, at)).collect(),

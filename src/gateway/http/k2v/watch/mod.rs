@@ -30,7 +30,7 @@ use stream::Rendered;
 use troupe_base::ids::{Partition, PartitionKey};
 use troupe_causality::{HistoryStamp, NodeTag, StoreChange};
 use troupe_control::PartitionScope;
-use troupe_polls::feed::PartitionPosition;
+use troupe_polls::feed::{BucketListed, ListOptions, PartitionPosition};
 
 /// Handles Watch: validates the request and starts the event stream. Failures after validation are
 /// sent as an `error` event in a 200 response, because a browser's `EventSource` reconnects when a
@@ -66,10 +66,14 @@ pub(super) async fn serve(
             PartitionKey::new(asked)?;
         }
         match request.grant.partitions_under(asked)? {
-            PartitionScope::Under(prefix) => {
-                return watch_prefix(service, request, prefix, last_id).await;
+            scope if query.tags => {
+                let listed = BucketListed::Partitions;
+                return watch_scope(service, request, scope, listed, last_id).await;
             }
-            // A feed for this key as a prefix would also deliver the partition's neighbours.
+            scope @ PartitionScope::Under(_) => {
+                return watch_scope(service, request, scope, BucketListed::Items, last_id).await;
+            }
+            // The event ids of a list survive restarts.
             PartitionScope::One(key) => [PartitionKey::new(&key)?].into(),
         }
     };
@@ -98,10 +102,14 @@ pub(super) async fn serve(
         .weigh(Purpose::Poll, bytes / UNCOUNTED_BYTES_MAX)?;
 
     let layout_changes = service.control.layout_changes();
+    let options = ListOptions {
+        prunes: query.prune,
+        reverse: query.reverse,
+    };
     let source = Rendered {
         feed: service
             .replicas
-            .partitions_feed(layout_changes, watched, query.prune),
+            .partitions_feed(layout_changes, watched, options),
         events,
         without_position,
     };
@@ -109,18 +117,19 @@ pub(super) async fn serve(
     Ok(CallResult::Now(share.into_iter().fold(response, hold)))
 }
 
-/// Starts the event stream for all partitions whose keys begin with `prefix`.
-async fn watch_prefix(
+/// Starts the event stream for all partitions in `scope`.
+async fn watch_scope(
     service: &Service,
     request: &Admitted<'_>,
-    prefix: String,
+    scope: PartitionScope,
+    listed: BucketListed,
     last_id: &str,
 ) -> Result<CallResult, ApiError> {
     request.count(None);
     let share = request
         .grant
         .weigh(Purpose::Poll, last_id.len() / UNCOUNTED_BYTES_MAX)?;
-    let response = match BucketEvents::resume(service, request, prefix, last_id).await {
+    let response = match BucketEvents::resume(service, request, scope, listed, last_id).await {
         Ok(source) => stream::respond(service, request, source),
         Err(error) => stream::fail(request, &error),
     };
@@ -152,6 +161,12 @@ pub struct WatchQuery {
     /// instead of a `reset` event. Requires `partitions`.
     #[serde(default, deserialize_with = "null_is_false")]
     prune: bool,
+    /// Whether a listing begins with the greatest sort keys. Requires `partitions`.
+    #[serde(default, deserialize_with = "null_is_false")]
+    reverse: bool,
+    /// Whether to send `partition` events instead of items. Cannot be combined with `partitions`.
+    #[serde(default, deserialize_with = "null_is_false")]
+    tags: bool,
 }
 
 impl WatchQuery {
@@ -173,18 +188,21 @@ impl WatchQuery {
             prefix: query.prefix.as_deref().map(str::to_owned),
             last_event_id: query.last_event_id.as_deref().map(str::to_owned),
             prune: false,
+            reverse: false,
+            tags: false,
         })
     }
 
     /// Validates the parameters and returns the distinct keys in `partitions`. Returns `None` if
     /// `partitions` is absent, which means a watch of the whole bucket or of a prefix.
     pub fn keys(&self) -> Result<Option<BTreeSet<PartitionKey>>, ApiError> {
-        let Some(keys) = &self.partitions else {
-            return if self.prune {
-                Err(ApiError::WatchedPartitions)
-            } else {
-                Ok(None)
-            };
+        let misplaced = |option, with| Err(ApiError::WatchOption { option, with });
+        let keys = match &self.partitions {
+            None if self.prune => return misplaced("prune", "with"),
+            None if self.reverse => return misplaced("reverse", "with"),
+            None => return Ok(None),
+            Some(_) if self.tags => return misplaced("tags", "without"),
+            Some(keys) => keys,
         };
         if keys.is_empty() || self.prefix.is_some() {
             return Err(ApiError::WatchedPartitions);

@@ -33,6 +33,9 @@ pub(super) trait Render: Send + Unpin + 'static {
 
     fn push(&mut self, out: &mut Vec<u8>, event: FeedEvent<'_, <Self::Feed as Feed>::Position>);
 
+    /// Called before the feed reads a page. The default does nothing.
+    fn begin_page(&mut self) {}
+
     /// Appends a fresh event id before a keep-alive comment, if this kind of feed needs that. The
     /// default does nothing.
     fn renew_id(&self, _out: &mut Vec<u8>) {}
@@ -59,6 +62,7 @@ impl<R: Render> Pages for Rendered<R> {
             events,
             without_position,
         } = self;
+        events.begin_page();
         let mut emit = |mut event: FeedEvent<'_, _>| {
             if let FeedEvent::Reset(None, reason @ ResetReason::New, _) = &mut event {
                 *reason = *without_position;
