@@ -279,6 +279,8 @@ impl PartitionState {
 
     /// Returns whether the file has anything of the partition. A partition that was dropped keeps only its receipt.
     pub(crate) fn is_held(&self) -> bool {
-        self.position.proof().is_some() || self.recovery.is_some() || !self.is_clean()
+        let has_synced =
+            self.versions > 0 || self.position.proof().is_some() || self.recovery.is_some();
+        has_synced || !self.is_clean()
     }
 }

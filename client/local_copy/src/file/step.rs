@@ -234,6 +234,7 @@ impl PartitionStep<'_, '_> {
             "dropping the partition would lose an edit"
         );
         self.forget_store()?;
+        self.state.versions = 0;
         self.state.recovery = None;
         self.state.predecessor = None;
         self.state.contended.clear();

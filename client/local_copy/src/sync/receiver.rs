@@ -51,6 +51,8 @@ pub(super) struct Receiver<'a> {
 enum Upto<'a> {
     /// These are all remaining items up to the event, so that the cursor can advance to it.
     All(Option<&'a str>),
+    /// These are all remaining items up to a `ready`, with which the partition has caught up.
+    Ready(Option<&'a str>),
     /// Other items may have changed up to the event.
     Some(Option<&'a str>),
     /// The items come from the file.
@@ -324,12 +326,25 @@ impl<'a> Receiver<'a> {
                 EventKind::Item { sort_key, item, .. } => drop(items.insert(sort_key, item)),
                 EventKind::Reset(reset) => self.reset(&reset, id).await?,
                 EventKind::Prune(prune) => self.prune(&prune, id).await?,
-                EventKind::Ready => self.become_ready(id).await?,
+                EventKind::Ready => {
+                    self.prepare_for_ready(id).await?;
+                    self.catch_up(Items::new(), id).await?;
+                }
                 EventKind::Moved | EventKind::Partition(_) => {}
             }
-            if ends_items {
-                self.note_answer(!items.is_empty());
-                self.receive(mem::take(&mut items), Upto::All(id)).await?;
+            if !ends_items {
+                continue;
+            }
+
+            // Most catch-ups are short, so one step for their items and their end halves the number of flushes.
+            self.note_answer(!items.is_empty());
+            let is_ready = |event: &Event| matches!(event.kind, EventKind::Ready);
+            let items = mem::take(&mut items);
+            if events.peek().is_some_and(is_ready) && self.is_prepared()? {
+                let id = events.next().and_then(|ready| ready.id);
+                self.catch_up(items, id.as_deref()).await?;
+            } else {
+                self.receive(items, Upto::All(id)).await?;
             }
         }
         Ok(())
@@ -354,6 +369,9 @@ impl<'a> Receiver<'a> {
             self.check_store().await?;
         }
         self.note_answer(true);
+        if self.is_blank()? {
+            return Ok(());
+        }
 
         // A change feed never writes anything back, so what the listing lacks counts as deleted.
         let is_feed = self.term.copy.options.is_feed;
@@ -374,6 +392,17 @@ impl<'a> Receiver<'a> {
             Ok(())
         })?;
         self.forget_bases().await
+    }
+
+    /// Returns whether the partition has no past that a reset could affect.
+    fn is_blank(&self) -> Result<bool> {
+        let state = self.partition.state();
+        let has_past = state.is_held() || state.batches > 0 || state.predecessor.is_some();
+        Ok(!has_past
+            && self
+                .partition
+                .read(|rows| rows.page(&KeyRange::default()))?
+                .is_empty())
     }
 
     /// Returns the version of the newest checkpoint that the server still has, by a binary search.
@@ -449,7 +478,24 @@ impl<'a> Receiver<'a> {
         }
     }
 
-    async fn become_ready(&mut self, id: Option<&str>) -> Result<()> {
+    /// Returns whether [`prepare_for_ready`](Self::prepare_for_ready) has nothing to do.
+    fn is_prepared(&self) -> Result<bool> {
+        let state = self.partition.state();
+        let has_kept_bases = state
+            .recovery
+            .is_some_and(|recovery| recovery.intact > NO_VERSION);
+        let has_new_keys = self
+            .term
+            .ring()
+            .is_some_and(|ring| ring.key_count() != self.session.flags().tried_key_count);
+        if has_kept_bases || has_new_keys || !state.contended.is_empty() {
+            return Ok(false);
+        }
+        Ok(self.backlog()?.is_empty())
+    }
+
+    /// Handles the items whose state is known only now that the watch has caught up.
+    async fn prepare_for_ready(&self, id: Option<&str>) -> Result<()> {
         self.note_answer(false);
         // The server has not lost these items. It has not listed them either, so they were deleted.
         let state = self.partition.state();
@@ -484,20 +530,16 @@ impl<'a> Receiver<'a> {
             .await?;
         }
         self.retry_unreadable().await?;
-        self.merge_backlog().await?;
+        self.merge_backlog().await
+    }
 
-        let now = self.runtime.now();
-        self.partition.write(|step| {
-            step.state.position.advance(id, true);
-            step.state.contended.clear();
-            step.state.recovery = None;
-            step.file.header.clock_offset = (now.cluster - now.wall).round() as i64;
-            if !self.term.is_prefix() {
-                step.file.header.progress = None;
-            }
-            step.end_inheritance()?;
-            step.take_checkpoint(now.wall)
-        })?;
+    /// Saves the last `items` before the `ready` with this `id`, and lets the sender begin.
+    async fn catch_up(&mut self, items: Items, id: Option<&str>) -> Result<()> {
+        self.receive(items, Upto::Ready(id)).await?;
+        self.term
+            .merged_backlogs
+            .lock()
+            .insert(self.session.key().to_owned());
         self.replaced = Replaced::default();
 
         self.term
@@ -559,22 +601,21 @@ impl<'a> Receiver<'a> {
         items
     }
 
-    /// Merges the conflicts that were received while the file was synced without a working merge function.
-    async fn merge_backlog(&self) -> Result<()> {
-        if self.term.copy.options.merge.is_none()
-            || self
-                .term
-                .merged_backlogs
-                .lock()
-                .contains(self.session.key())
-        {
-            return Ok(());
+    /// Returns the keys of the conflicts that were received while the file was synced without a working merge function.
+    fn backlog(&self) -> Result<Vec<String>> {
+        let is_merged = self
+            .term
+            .merged_backlogs
+            .lock()
+            .contains(self.session.key());
+        if is_merged || self.term.copy.options.merge.is_none() {
+            return Ok(Vec::new());
         }
-        for keys in self
-            .partition
-            .read(|rows| rows.unmerged_keys())?
-            .chunks(limits::STEP_ITEMS)
-        {
+        self.partition.read(|rows| rows.unmerged_keys())
+    }
+
+    async fn merge_backlog(&self) -> Result<()> {
+        for keys in self.backlog()?.chunks(limits::STEP_ITEMS) {
             let records = self.partition.read(|rows| rows.records(keys))?;
             let items = records
                 .into_iter()
@@ -583,10 +624,6 @@ impl<'a> Receiver<'a> {
                 .await?;
             self.runtime.sleep(limits::STEP_DELAY).await;
         }
-        self.term
-            .merged_backlogs
-            .lock()
-            .insert(self.session.key().to_owned());
         Ok(())
     }
 
@@ -757,7 +794,7 @@ impl<'a> Receiver<'a> {
         upto: Upto<'_>,
         is_last: bool,
     ) -> Result<()> {
-        let (Upto::All(id) | Upto::Some(id)) = upto else {
+        let (Upto::All(id) | Upto::Ready(id) | Upto::Some(id)) = upto else {
             return Ok(());
         };
         step.state.position.see(id);
@@ -768,13 +805,27 @@ impl<'a> Receiver<'a> {
         for (key, item) in receipts {
             self.hear(step, key, item)?;
         }
-        if let Upto::All(id) = upto {
-            step.state.position.advance(id, false);
-            if self.is_ready() {
-                step.take_checkpoint(self.runtime.now().wall)?;
+        let now = self.runtime.now();
+        match upto {
+            Upto::Some(_) | Upto::Stored => return Ok(()),
+            Upto::All(_) => step.state.position.advance(id, false),
+            Upto::Ready(_) => {
+                step.state.position.advance(id, true);
+                step.state.contended.clear();
+                step.state.recovery = None;
+                step.file.header.clock_offset = (now.cluster - now.wall).round() as i64;
+                if !self.term.is_prefix() {
+                    step.file.header.progress = None;
+                }
+                step.end_inheritance()?;
             }
         }
-        Ok(())
+        let has_caught_up = self.is_ready() || matches!(upto, Upto::Ready(_));
+        if has_caught_up {
+            step.take_checkpoint(now.wall)
+        } else {
+            Ok(())
+        }
     }
 
     fn hear(&self, step: &mut PartitionStep<'_, '_>, key: &str, item: &RemoteItem) -> Result<()> {
