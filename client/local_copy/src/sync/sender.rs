@@ -213,9 +213,11 @@ impl<'a> Sender<'a> {
             .lost(limits::LOSSES_TO_ASK)
             .filter(|key| writes.iter().all(|write| write.key != **key));
         receipt.wants = wants.take(limits::RECEIPT_WANTS_MAX).cloned().collect();
-        receipt.wait_ms = (last_round * limits::TURN_ROUNDS)
-            .clamp(limits::TURN_MIN, limits::TURN_MAX)
-            .as_millis() as i64;
+        if !receipt.wants.is_empty() {
+            receipt.wait_ms = (last_round * limits::TURN_ROUNDS)
+                .clamp(limits::TURN_MIN, limits::TURN_MAX)
+                .as_millis() as i64;
+        }
 
         writes.push(receipt_write(step, &batch, &receipt));
         Ok(Some(Prepared { batch, writes }))
