@@ -46,7 +46,7 @@ pub struct DiskFile {
 
 impl DiskFile {
     /// Opens the journal in `dir`, whose header the tree has recorded as `header`. Rewrites the
-    /// header if it is damaged.
+    /// header if it is damaged. A missing file becomes a file that ends after its header.
     ///
     /// # Errors
     /// [`JournalError::Foreign`] if the file has the intact header of another journal, or the I/O
@@ -55,6 +55,8 @@ impl DiskFile {
         let file = File::options()
             .read(true)
             .write(true)
+            .create(true)
+            .truncate(false)
             .open(dir.join(NAME))?;
         // Disable read-ahead, because replay issues large reads itself.
         platform::disable_read_ahead(&file);
@@ -63,12 +65,12 @@ impl DiskFile {
         match JournalHeader::read(&journal)? {
             Some(found) if found == header => {}
             Some(_) => return Err(JournalError::Foreign),
-            None if journal.file.metadata()?.len() < HEADER_BYTES + header.capacity => {
-                return Err(JournalError::Lost(io::ErrorKind::UnexpectedEof.into()));
-            }
             None => {
-                log::error!("the journal's header is damaged, and is rewritten: check the disk");
+                log::error!(
+                    "the journal's header is damaged or missing, and is rewritten: check the disk"
+                );
                 journal.write_header(header)?;
+                File::open(dir)?.sync_all()?;
             }
         }
         Ok(journal)

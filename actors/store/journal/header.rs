@@ -9,6 +9,7 @@
 //! 24  CRC32C      u32   of the bytes before it
 //! ```
 
+use super::recovery::if_readable;
 use std::io;
 
 /// The number of bytes before the first record. The header has a whole page, so that writing a
@@ -48,12 +49,8 @@ impl JournalHeader {
     /// The I/O error.
     pub(crate) fn read<F: super::JournalFile>(file: &F) -> io::Result<Option<JournalHeader>> {
         let mut bytes = [0; LENGTH];
-        match file.read_at(&mut bytes, 0) {
-            Ok(()) => Ok(JournalHeader::decode(&bytes)),
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
-            Err(error) if crate::platform::is_unreadable(&error) => Ok(None),
-            Err(error) => Err(error),
-        }
+        let read = if_readable(file.read_at(&mut bytes, 0))?;
+        Ok(read.and_then(|()| JournalHeader::decode(&bytes)))
     }
 
     fn decode(bytes: &[u8; LENGTH]) -> Option<JournalHeader> {

@@ -3,7 +3,7 @@
 use super::correction;
 use super::header::{HEADER_BYTES, JournalHeader};
 use super::record::{RecordBuilder, padded_bytes};
-use super::recovery::{self, IntactRecord, JournalGap};
+use super::recovery::{self, IntactRecord, JournalGap, Scan};
 use super::{JournalFile, Lsn, write_zeros};
 use crate::error::DAMAGE_ADVICE;
 use crate::{CommitError, StoreError};
@@ -53,6 +53,20 @@ impl ReplayStart {
             .filter(|last| last.opening == self.openings);
         self.written.max(confirmed.map_or(0, |last| last.sequence))
     }
+
+    /// Selects the records to replay from the `scan` of `file`, unless records are or may be lost.
+    fn chain(&self, file: &impl JournalFile, scan: &Scan) -> Result<Vec<IntactRecord>, JournalGap> {
+        let chain = recovery::follow(scan.records.clone(), self.applied, self.synced(file))?;
+        let last = chain.last().map_or(self.applied, |last| last.head.stamp);
+        let closed = Lsn {
+            opening: self.openings + 1,
+            ..last
+        };
+        if file.confirmed() != Some(closed) {
+            scan.check_end(last)?;
+        }
+        Ok(chain)
+    }
 }
 
 impl<F: JournalFile> Journal<F> {
@@ -60,7 +74,7 @@ impl<F: JournalFile> Journal<F> {
     /// `apply`, in order and without padding. All of these records are durable when this returns.
     ///
     /// Records that may not be synced yet are rewritten, with any flipped bit corrected, and
-    /// unreadable blocks are overwritten with zeros. The file's content does not change otherwise.
+    /// unreadable or missing parts are written as zeros. The file does not change otherwise.
     ///
     /// Also increments the count of openings, which [`Journal::last`] returns. The caller must
     /// store that count in the tree before it appends a record.
@@ -75,17 +89,17 @@ impl<F: JournalFile> Journal<F> {
             capacity,
         } = header;
         let scan = recovery::scan(&file, environment, capacity)?;
-        let found = scan.records;
 
         // Take the records' counts into account too, because a tree that is older than the journal
         // has an outdated count of openings.
-        let newest = found
+        let newest = scan
+            .records
             .iter()
             .map(|found| found.head.stamp.opening)
             .max()
             .unwrap_or(0);
         let opening = known.openings.max(newest) + 1;
-        let chain = recovery::follow(found, known.applied, known.synced(&file))?;
+        let chain = known.chain(&file, &scan)?;
         let durable = chain.last().map_or(0, |last| last.head.durable);
         for found in &chain {
             let record = read_again(&file, found)?;
@@ -98,12 +112,13 @@ impl<F: JournalFile> Journal<F> {
         }
 
         // An append to a part of an unreadable block would fail.
-        for block in scan.unreadable {
+        for range in scan.unreadable {
             log::error!(
-                "the journal cannot be read at byte {}, where it has no needed record: check the disk",
-                block.start
+                "the journal is unreadable or cut short at byte {}, where it has no needed record: \
+                 check the disk",
+                range.start
             );
-            write_zeros(&file, block)?;
+            write_zeros(&file, range)?;
         }
         file.sync()?;
 
@@ -208,6 +223,16 @@ impl<F: JournalFile> Journal<F> {
         self.file.confirm(self.last_durable());
     }
 
+    /// Durably confirms that no record follows, so that recovery needs no part of the file. All
+    /// records must be checkpointed.
+    pub(crate) fn close(&self) {
+        self.file.confirm(Lsn {
+            opening: self.last.opening + 1,
+            ..self.last
+        });
+        self.file.sync_confirmation();
+    }
+
     /// Returns whether all appended records are synced.
     pub(crate) fn is_synced(&self) -> bool {
         self.durable >= self.last.sequence
@@ -270,15 +295,15 @@ pub(crate) fn read_unapplied(
     known: ReplayStart,
     mut apply: impl FnMut(Arc<[u8]>),
 ) -> io::Result<(ReplayStart, Option<JournalGap>)> {
-    let found = recovery::scan(file, header.environment, header.capacity)?.records;
-    let openings = found.iter().map(|found| found.head.stamp.opening);
+    let scan = recovery::scan(file, header.environment, header.capacity)?;
+    let openings = scan.records.iter().map(|found| found.head.stamp.opening);
     let openings = openings.fold(known.openings, u64::max);
 
     let synced = known.synced(file);
-    let followed = recovery::follow(found.clone(), known.applied, synced);
+    let followed = known.chain(file, &scan);
     let gap = followed.as_ref().err().copied();
-    let chain =
-        followed.unwrap_or_else(|_| recovery::follow_across_gaps(found, known.applied, synced));
+    let chain = followed
+        .unwrap_or_else(|_| recovery::follow_across_gaps(scan.records, known.applied, synced));
     for found in &chain {
         apply(read_again(file, found)?.into());
     }
@@ -398,13 +423,8 @@ impl Ring {
 pub enum JournalError {
     /// Reading or syncing the file failed.
     #[error(transparent)]
-    Io(io::Error),
-    /// The journal file is missing or truncated.
-    #[error(
-        "it is missing or cut short ({0}): restore it and `data.mdb` together, from one copy. Or {DAMAGE_ADVICE}"
-    )]
-    Lost(#[source] io::Error),
-    /// Durable records are missing.
+    Io(#[from] io::Error),
+    /// Durable records are or may be missing.
     #[error("{0}: restore the journal and `data.mdb` together, from one copy. Or {DAMAGE_ADVICE}")]
     Gap(#[from] JournalGap),
     /// The journal's header differs from the header that the tree has recorded.
@@ -419,15 +439,6 @@ pub enum JournalError {
     /// The tree cannot be written.
     #[error(transparent)]
     Unwritable(#[from] CommitError),
-}
-
-impl From<io::Error> for JournalError {
-    fn from(error: io::Error) -> JournalError {
-        match error.kind() {
-            io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => JournalError::Lost(error),
-            _ => JournalError::Io(error),
-        }
-    }
 }
 
 impl From<ReplayError> for JournalError {

@@ -27,7 +27,8 @@
 //!   distinguishes a crash from corruption (see `recovery`).
 //!
 //! No later record names the newest record as durable, so each sync is also *confirmed* outside the
-//! journal's file ([`JournalFile::confirm`]).
+//! journal's file ([`JournalFile::confirm`]). A confirmation that names the *next* opening says
+//! that the journal was closed, and has no later record.
 
 mod correction;
 pub mod disk;
@@ -52,15 +53,10 @@ const BLOCK_BYTES: u64 = 4096;
 /// the kernel does not cache the file in large folios (see [`disk`]).
 fn write_zeros(file: &impl JournalFile, range: Range<u64>) -> io::Result<()> {
     let zeros = [0; BLOCK_BYTES as usize];
-    blocks_of(range).try_for_each(|block| {
-        file.write_at(&zeros[..(block.end - block.start) as usize], block.start)
-    })
-}
-
-/// Splits a range of file offsets at the multiples of [`BLOCK_BYTES`].
-fn blocks_of(range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
-    (range.start / BLOCK_BYTES..range.end.div_ceil(BLOCK_BYTES)).map(move |block| {
-        range.start.max(block * BLOCK_BYTES)..range.end.min((block + 1) * BLOCK_BYTES)
+    (range.start / BLOCK_BYTES..range.end.div_ceil(BLOCK_BYTES)).try_for_each(|block| {
+        let start = range.start.max(block * BLOCK_BYTES);
+        let end = range.end.min((block + 1) * BLOCK_BYTES);
+        file.write_at(&zeros[..(end - start) as usize], start)
     })
 }
 

@@ -226,6 +226,7 @@ impl NodeStore {
         {
             log::warn!("the journal could not be erased, and may hold deleted values: {error}");
         }
+        self.close_journal();
         self.tree().close_clean()
     }
 

@@ -620,6 +620,12 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         self.writer().journal.erase()
     }
 
+    /// Confirms that the journal has no record that the tree lacks. Call this after a
+    /// [checkpoint](Self::checkpoint), and do not commit afterwards.
+    pub(super) fn close_journal(&self) {
+        self.writer().journal.close();
+    }
+
     fn checkpoint_all(&self, running: &mut Option<Checkpoint>) -> Result<(), CommitError> {
         let mut rows = StepRows::most();
         loop {

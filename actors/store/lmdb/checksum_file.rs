@@ -11,8 +11,8 @@
 //! commit does not use, and a disk writes a sector atomically, so a crash never invalidates the
 //! checksums of the sealed commit.
 //!
-//! The copy of the header is synced with the checksums, and the header afterwards, so one of the two
-//! is always at rest. Builds of format version 12 take the copy for unused space.
+//! The copy of the header is synced with the checksums, and the header afterwards, so the two are
+//! never written at the same time. Builds of format version 12 take the copy for unused space.
 //!
 //! The file has its own checksums, so that damage to this file is not mistaken for damage to the
 //! pages. The digest covers the checksums of all live pages, and so also reveals a sector that is

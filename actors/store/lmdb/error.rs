@@ -139,7 +139,7 @@ impl OpenError {
         let damage = match &source {
             JournalError::Unreadable(error) => error.damage(),
             JournalError::Unwritable(error) => error.damage(),
-            JournalError::Gap(_) | JournalError::Foreign | JournalError::Lost(_) => {
+            JournalError::Gap(_) | JournalError::Foreign => {
                 return OpenError::unusable(dir, Unusable::Journal(source));
             }
             JournalError::Io(_) => None,

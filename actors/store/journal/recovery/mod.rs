@@ -5,13 +5,16 @@
 //! first missing or damaged record. After a crash, intact records beyond that point are either old
 //! or were not synced either. But if such a record names the missing record as *durable*, or if the
 //! missing record was confirmed, the disk has lost synced data. The journal is then corrupt, and
-//! recovery fails. An unreadable block counts as a block of zeros, so it matters only if a needed
-//! record was in it.
+//! recovery fails.
+//!
+//! An unreadable block and the missing end of a short file count as zeros, so they matter only if
+//! a needed record was there. Unless the journal was closed cleanly, that includes the places where
+//! one more record could begin, because a power cut can lose that record's confirmation.
 
 use super::correction;
 use super::header::HEADER_BYTES;
 use super::record::{self, RecordHead};
-use super::{BLOCK_BYTES, JournalFile, Lsn, SECTOR_BYTES, blocks_of};
+use super::{BLOCK_BYTES, JournalFile, Lsn, SECTOR_BYTES};
 use crate::platform::is_unreadable;
 use std::io;
 use std::ops::Range;
@@ -68,14 +71,48 @@ pub enum JournalGap {
         /// The sequence number of the last record that is known to have been synced.
         written: u64,
     },
+    /// The journal was not closed cleanly, and cannot be read where it may continue.
+    #[error("it is unreadable or cut short at byte {expected_at}, where record {missing} may be")]
+    Unreadable {
+        /// The sequence number that follows the last intact record.
+        missing: u64,
+        /// A file offset at which that record may begin.
+        expected_at: u64,
+    },
 }
 
 /// The result of a [`scan`].
 #[derive(Debug, Default)]
 pub(crate) struct Scan {
     pub(crate) records: Vec<IntactRecord>,
-    /// The file offsets of the blocks that the disk cannot read.
+    /// The ranges of file offsets that the disk cannot read, or that the file lacks.
     pub(crate) unreadable: Vec<Range<u64>>,
+    /// The file offsets of the records whose beginning is readable, but whose rest is not.
+    cut_off: Vec<u64>,
+}
+
+impl Scan {
+    /// Checks that the journal can be read wherever the record after `last` could begin: after the
+    /// newest record up to `last`, and at the start of the ring.
+    pub(crate) fn check_end(&self, last: Lsn) -> Result<(), JournalGap> {
+        let earlier = self.records.iter().filter(|found| found.head.stamp <= last);
+        let newest = earlier.max_by_key(|found| found.head.stamp);
+        let mut places = newest
+            .map(IntactRecord::end)
+            .into_iter()
+            .chain([HEADER_BYTES]);
+        let is_hidden = |place: &u64| {
+            self.cut_off.contains(place)
+                || self.unreadable.iter().any(|range| range.contains(place))
+        };
+
+        places.find(is_hidden).map_or(Ok(()), |expected_at| {
+            Err(JournalGap::Unreadable {
+                missing: last.sequence + 1,
+                expected_at,
+            })
+        })
+    }
 }
 
 /// Scans the whole journal file for the intact records that have the store id `environment`.
@@ -94,48 +131,56 @@ pub(crate) fn scan<F: JournalFile>(file: &F, environment: u64, capacity: u64) ->
             read_or_zeros(file, &mut window, window_at, &mut found.unreadable)?;
         }
 
-        if record::may_begin(&window[(offset - window_at) as usize..], environment)
-            && let Some(record) = if_readable(correction::read(file, offset, end))?.flatten()
-            && record.head.environment == environment
-        {
-            let intact = IntactRecord {
-                head: record.head,
-                offset,
-            };
-            found.records.push(intact);
-            offset = intact.end();
-        } else {
-            offset += SECTOR_BYTES as u64;
+        if record::may_begin(&window[(offset - window_at) as usize..], environment) {
+            match if_readable(correction::read(file, offset, end))? {
+                Some(Some(record)) if record.head.environment == environment => {
+                    let intact = IntactRecord {
+                        head: record.head,
+                        offset,
+                    };
+                    found.records.push(intact);
+                    offset = intact.end();
+                    continue;
+                }
+                Some(_) => {}
+                None => found.cut_off.push(offset),
+            }
         }
+        offset += SECTOR_BYTES as u64;
     }
     Ok(found)
 }
 
-/// Fills `bytes` from `offset` on. Each unreadable block is filled with zeros, and is added to
-/// `unreadable`.
+/// Fills `bytes` from `offset` on, which is the start of a block. Each unreadable or missing part is
+/// filled with zeros, and is added to `unreadable`.
 fn read_or_zeros(
     file: &impl JournalFile,
     bytes: &mut [u8],
     offset: u64,
     unreadable: &mut Vec<Range<u64>>,
 ) -> io::Result<()> {
-    if if_readable(file.read_at(bytes, offset))?.is_some() {
-        return Ok(());
-    }
-    for block in blocks_of(offset..offset + bytes.len() as u64) {
-        let part = &mut bytes[(block.start - offset) as usize..(block.end - offset) as usize];
-        if if_readable(file.read_at(part, block.start))?.is_none() {
+    let part_bytes = match file.read_at(bytes, offset) {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => SECTOR_BYTES,
+        Err(error) if is_unreadable(&error) => BLOCK_BYTES as usize,
+        read => return read,
+    };
+    let starts = (offset..).step_by(part_bytes);
+    for (part, start) in bytes.chunks_mut(part_bytes).zip(starts) {
+        if if_readable(file.read_at(part, start))?.is_none() {
             part.fill(0);
-            unreadable.push(block);
+            let joined = unreadable.pop_if(|last| last.end == start);
+            unreadable.push(joined.map_or(start, |last| last.start)..start + part.len() as u64);
         }
     }
     Ok(())
 }
 
-/// Turns the error of a read into `None` if it means that the disk cannot return the bytes.
-fn if_readable<T>(read: io::Result<T>) -> io::Result<Option<T>> {
+/// Turns the error of a read into `None` if the disk cannot return the bytes, or if the file ends
+/// before them.
+pub(super) fn if_readable<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     match read {
         Err(error) if is_unreadable(&error) => Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
         read => read.map(Some),
     }
 }

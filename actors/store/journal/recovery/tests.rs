@@ -338,33 +338,55 @@ impl JournalFile for BadBlock {
     }
 }
 
+/// Each block has room for eight sectors. A power cut may have lost any of the confirmations.
 #[test]
-fn an_unreadable_block_matters_only_if_it_has_a_needed_record() {
-    // Each block has room for four records.
-    for (records, applied, block, is_needed) in [
-        (4, 0, 1, false),
-        (6, 4, 0, false),
-        (6, 6, 1, false),
-        (6, 3, 0, true),
-        (5, 0, 1, true),
-    ] {
-        let start = HEADER_BYTES + block * BLOCK_BYTES;
-        let file = BadBlock {
-            disk: filled(records),
-            block: Mutex::new(start..start + BLOCK_BYTES),
-            confirmed: stamp(1, records),
-        };
-        let mut replayed = 0;
-        match Journal::replay(file, HEADER, known(stamp(1, applied), 1), |_, _| {
-            replayed += 1;
-        }) {
-            Ok(journal) => {
-                assert!(!is_needed && replayed == records - applied);
-                journal.file().write_at(&[1; SECTOR_BYTES], start).unwrap();
+fn an_unreadable_block_never_hides_a_record_and_is_harmless_after_a_clean_stop() {
+    for sectors in 1..=3 {
+        let disk = Disk::new();
+        let (mut journal, _) = replay(&disk, known(Lsn::default(), 0)).unwrap();
+        for records in 1..=24 {
+            // The tree lacks up to two records, and the ring wraps around.
+            let before = journal.head();
+            append(&mut journal, records, sectors).unwrap();
+            sync(&mut journal);
+            journal.release(before);
+
+            for (applied, confirmed) in [
+                (records.saturating_sub(2), stamp(1, 0)),
+                (records - 1, stamp(1, 0)),
+                (records - 1, stamp(1, records)),
+                (records, stamp(2, records)),
+            ] {
+                for start in [HEADER_BYTES, HEADER_BYTES + BLOCK_BYTES] {
+                    let file = BadBlock {
+                        disk: disk.crash(|| true),
+                        block: Mutex::new(start..start + BLOCK_BYTES),
+                        confirmed,
+                    };
+                    match Journal::replay(file, HEADER, known(stamp(1, applied), 1), |_, _| {}) {
+                        Ok(journal) => {
+                            assert_eq!(journal.last().sequence, records);
+                            journal.file().write_at(&[1; SECTOR_BYTES], start).unwrap();
+                        }
+                        Err(ReplayError::Gap(_)) if applied < records => {}
+                        Err(error) => panic!("{error}"),
+                    }
+                }
             }
-            Err(error) => assert!(is_needed && matches!(error, ReplayError::Gap(_)), "{error}"),
         }
     }
+}
+
+#[test]
+fn an_unreadable_block_beyond_the_end_is_harmless_after_a_crash() {
+    let start = HEADER_BYTES + BLOCK_BYTES;
+    let file = BadBlock {
+        disk: filled(3),
+        block: Mutex::new(start..start + BLOCK_BYTES),
+        confirmed: Lsn::default(),
+    };
+    let journal = Journal::replay(file, HEADER, known(Lsn::default(), 1), |_, _| {}).unwrap();
+    assert_eq!(journal.last().sequence, 3);
 }
 
 /// An operation on a journal.

@@ -246,17 +246,17 @@ fn a_store_that_cannot_be_salvaged_is_replaced_only_on_request() {
     let random = &mut Random::new(1);
     let (home, _) = stopped_node(random);
     let home = home.path();
-    fs::remove_file(file(home, "journal")).unwrap();
-    assert!(matches!(unusable(home), Unusable::Journal(_)));
+    fs::remove_file(file(home, "data.sums")).unwrap();
+    assert!(matches!(unusable(home), Unusable::Checksums(_)));
     let data = fs::read(file(home, "data.mdb")).unwrap();
 
-    NodeStore::replace_with_empty(home, &options(3), "the journal is missing").unwrap();
+    NodeStore::replace_with_empty(home, &options(3), "a file is missing").unwrap();
     let store = NodeStore::open_in(home, &options(3)).unwrap();
     assert_eq!(store.snapshot().unwrap().control(), Ok(Vec::new()));
     assert_eq!(store.environment_number(), 3);
 
     let report = reports(home).unwrap().remove(0);
-    assert!(report.has_files && report.text.contains("the journal is missing"));
+    assert!(report.has_files && report.text.contains("a file is missing"));
     assert!(fs::read(report.dir.join("data.mdb")).unwrap() == data);
     remove_damaged_files(home).unwrap();
     let kept = reports(home).unwrap().remove(0);

@@ -67,8 +67,9 @@ fn open_with_peers(home: &Path) -> Result<NodeStore, OpenError> {
 
 #[test]
 fn a_single_node_loses_only_the_destroyed_records_and_says_so() {
-    for_each_seed(24, |random| {
-        let (home, model, written) = store_with_records(random.percent(20), random);
+    for_each_seed(40, |random| {
+        let is_stopped = random.percent(20);
+        let (home, model, written) = store_with_records(is_stopped, random);
         let home = home.path();
         let path = file(home, "journal");
         let mut bytes = fs::read(&path).unwrap();
@@ -82,14 +83,27 @@ fn a_single_node_loses_only_the_destroyed_records_and_says_so() {
             4 => sector..sector + 4096,
             _ => sector..sector + SECTOR_BYTES,
         };
-        bytes[zeroed.clone()].fill(0);
-        fs::write(&path, bytes).unwrap();
+        let length = bytes.len();
+        let is_cut = random.percent(40);
+        let destroyed = zeroed.start..if is_cut { length } else { zeroed.end };
+        bytes[zeroed].fill(0);
+        bytes.truncate(if is_cut { destroyed.start } else { length });
+        fs::write(&path, &bytes).unwrap();
+        if bytes.is_empty() {
+            fs::remove_file(&path).unwrap();
+        }
+        // A short file proves the damage even if a power cut has lost the confirmations.
+        let is_confirmed = is_stopped || !is_cut || random.percent(50);
+        if !is_confirmed {
+            fs::write(file(home, "journal-end"), "").unwrap();
+        }
         let is_hit =
-            |item: &Written| item.record.start < zeroed.end && zeroed.start < item.record.end;
+            |item: &Written| item.record.start < destroyed.end && destroyed.start < item.record.end;
 
         if !written.iter().any(is_hit) {
             model.check(&open_with_peers(home).unwrap());
             assert_eq!(reports(home).unwrap(), []);
+            assert_eq!(fs::read(&path).unwrap().len(), length);
             return;
         }
 
@@ -113,7 +127,7 @@ fn a_single_node_loses_only_the_destroyed_records_and_says_so() {
             assert_eq!(found.is_none(), is_hit(item), "{}", item.sort_key);
             assert!(snapshot.shard_meta(partition(&item.name).shard()).is_err());
         }
-        assert_eq!(store.last_commit().sequence, written.len() as u64);
+        assert!(!is_confirmed || store.last_commit().sequence == written.len() as u64);
         let report = reports(home).unwrap().remove(0).text;
         assert!(
             report.contains(&format!("{SHARD_COUNT} of its shards")),
