@@ -11,7 +11,7 @@ use troupe_harness::damage::{
     ALARM, check_no_report, flip, salvage_directories, store_file, wait_for_metrics,
     wait_until_repaired,
 };
-use troupe_harness::{BUCKET, Cluster, base64};
+use troupe_harness::{BUCKET, Cluster, Home, base64, wait_for_status, wait_for_text};
 
 const PARTITIONS: usize = 20;
 
@@ -162,27 +162,54 @@ fn two_nodes_with_damage_in_different_shards_repair_themselves() {
 }
 
 #[test]
-fn two_nodes_with_damage_to_different_rows_of_one_shard_repair_themselves() {
+fn two_damaged_replicas_of_a_shard_repair_themselves_and_a_backup_restores_what_both_lost() {
     let mut cluster = filled();
+    let backups = Home::new();
+    let repository = backups.path().join("backups");
+    let repository = repository.to_str().unwrap();
+
+    // Only the two nodes that will be damaged store this item. Its value has pages of its own.
+    cluster.stop(0);
+    let lost = format!("{:.<20000}", "what both nodes lose");
+    let client = cluster.client(1);
+    let partition = partition_key(7);
+    client.put(&partition, "lost", None, &lost).expect(204);
+    cluster.command(1, &["backup", "create", repository]);
+
     for (at, item) in [(1, 0), (2, ITEMS_PER_PARTITION - 1)] {
         cluster.stop(at);
         let file = store_file(&meta(&cluster, at), "data.mdb");
         flip(&file, value(7, item).as_bytes());
+        flip(&file, b"what both nodes lose");
     }
 
     // Neither node can recover from the other before both have found their damage.
-    cluster.stop(0);
     for at in 1..3 {
         cluster.start_node_unawaited(at);
         wait_for_metrics(&meta(&cluster, at), &[(ALARM, 1)]);
     }
     cluster.start_node_unawaited(0);
-    for at in 1..3 {
-        wait_until_repaired(&meta(&cluster, at), 1);
-        // One more item records the time of the possible loss, for restores.
-        cluster.wait_for_gauge(at, "items", (PARTITIONS * ITEMS_PER_PARTITION) as u64 + 1);
-        cluster.wait_until_it_responds(at);
-    }
+    (1..3).for_each(|at| wait_until_repaired(&meta(&cluster, at), 1));
+    (0..3).for_each(|at| cluster.wait_until_it_responds(at));
+    let client = cluster.client(0);
+    wait_for_status("the item is lost", 404, || client.get(&partition, "lost"));
+    check_all_items(&cluster);
+
+    // The newest backup lacks the item too.
+    cluster.command(0, &["backup", "create", repository]);
+    let restore = |last| {
+        let options = ["--bucket", BUCKET, "--mode", "missing", last];
+        cluster.command(
+            0,
+            &[&["backup", "restore", repository], &options[..]].concat(),
+        )
+    };
+    wait_for_text("before the cluster lost data", || restore("--dry-run"));
+    restore("--yes");
+    assert!(client.read(&partition, "lost").holds(&[Some(&lost)]));
+
+    let item = json!([{ "partitionKey": partition, "start": "lost", "singleItem": true }]);
+    client.delete_batch(&item).expect(200);
     cluster.stop(0);
     check_all_items(&cluster);
 }
