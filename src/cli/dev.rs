@@ -2,7 +2,7 @@ use super::client::Client;
 use super::console;
 use super::error::CliError;
 use super::report::print;
-use super::restart::Uptime;
+use super::restart::DamageLimit;
 use crate::logging;
 use crate::provision;
 use crate::provision::{Credentials, ProvisionError};
@@ -40,7 +40,7 @@ const CONFIG_FILE: &str = "troupe.toml";
 const GITIGNORE_FILE: &str = ".gitignore";
 const GITIGNORE: &str = "# Written by `troupe dev`, because this folder holds secret keys.\n*\n";
 
-pub(super) async fn run(args: DevArgs, build: Build, uptime: &Uptime) -> Result<(), CliError> {
+pub(super) async fn run(args: DevArgs, build: Build, limit: &DamageLimit) -> Result<(), CliError> {
     super::owner::assume(&args.dir)?;
     logging::start();
 
@@ -62,8 +62,7 @@ pub(super) async fn run(args: DevArgs, build: Build, uptime: &Uptime) -> Result<
     }
 
     let client = Client::at_socket(config.admin_socket())?;
-    let mut node = Node::prepare(&config, build).await?;
-    uptime.start();
+    let mut node = limit.prepare(&config, build).await?;
     // The node has locked the directory, so this cannot overwrite the configuration of another
     // running node.
     let ready = match whole_file::replace(&args.dir, CONFIG_FILE, text.as_bytes()) {

@@ -43,7 +43,7 @@ pub(super) enum CliError {
     #[error(transparent)]
     Node(#[from] NodeError),
     #[error(
-        "the store is still damaged after {restarts} restarts in a row: {damage}. The disk is probably failing, full or \
+        "the store was damaged again after {restarts} restarts in a row: {damage}. The disk is probably failing, full or \
          read-only: check it and the kernel log. Then start the node again on a sound disk, or {DAMAGE_ADVICE}"
     )]
     RepeatedDamage { damage: String, restarts: u32 },

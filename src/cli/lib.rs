@@ -293,12 +293,12 @@ async fn run(cli: Cli, build: Build) -> Result<(), CliError> {
     let report = match cli.command {
         Command::Dev(_) if remote.is_some() => Err(RemoteError::LocalCommand.into()),
         Command::Dev(args) => {
-            let node = async |uptime: &_| dev::run(args, build, uptime).await;
+            let node = async |limit: &_| dev::run(args, build, limit).await;
             return restart::after_damage(node).await;
         }
         Command::Server(args) => {
             let config = load_as_owner()?;
-            let node = async |uptime: &_| server::run(config, args, build, uptime).await;
+            let node = async |limit: &_| server::run(config, args, build, limit).await;
             return restart::after_damage(node).await;
         }
         Command::Node(node::NodeCommand::Id) if remote.is_none() => node::id_from_files(&load()?),

@@ -57,7 +57,7 @@ pub(super) async fn run(
     config: Config,
     args: ServerArgs,
     build: Build,
-    uptime: &restart::Uptime,
+    limit: &restart::DamageLimit,
 ) -> Result<(), CliError> {
     logging::start();
     // Install the handler first, because an unhandled SIGHUP ends the process.
@@ -86,8 +86,7 @@ pub(super) async fn run(
     if !await_bind_addrs(&config).await? {
         return Ok(());
     }
-    let mut node = Node::prepare(&config, build).await?;
-    uptime.start();
+    let mut node = limit.prepare(&config, build).await?;
     warn_if_empty_beside_garage(&config, &node);
     let defaults = Defaults { bucket, key };
     let is_ready = match prepare(&config, &node, args.single_node, &defaults).await {

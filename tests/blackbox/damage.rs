@@ -264,7 +264,7 @@ fn a_node_that_finds_damage_after_three_restarts_in_a_row_stops_with_advice() {
     let log = node.log();
     let last = log.lines().last().unwrap();
     assert!(
-        last.starts_with("error: the store is still damaged"),
+        last.starts_with("error: the store was damaged again"),
         "{log}"
     );
     assert!(last.contains("restore"), "{last}");
@@ -310,29 +310,51 @@ fn files_below(dir: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Regression: LMDB found no keyspaces under the wrong root, and the node began a new store.
-#[test]
-fn a_flipped_bit_in_the_number_of_the_root_page_never_starts_an_empty_store() {
+/// Flips a bit in the number of the main tree's root page. `data.sums` has a copy of that number, so
+/// the salvage loses nothing.
+fn damage_root(home: &Home, bit: u8) {
     /// The offset of the main tree's root in each of the two meta pages.
     const ROOT_OFFSET: u64 = 128;
     const PAGE_SIZE_OFFSET: usize = 40;
 
-    let (mut home, config) = filled();
-    let meta = meta(&home);
-    let file = store_file(&meta, "data.mdb");
-    for bit in 0..6 {
-        let data = fs::read(&file).unwrap();
-        let page_bytes = u32::from_ne_bytes(*data[PAGE_SIZE_OFFSET..].first_chunk().unwrap());
-        for page in [0, u64::from(page_bytes)] {
-            flip_at(&file, page + ROOT_OFFSET, bit);
-        }
+    let file = store_file(&meta(home), "data.mdb");
+    let data = fs::read(&file).unwrap();
+    let page_bytes = u32::from_ne_bytes(*data[PAGE_SIZE_OFFSET..].first_chunk().unwrap());
+    for page in [0, u64::from(page_bytes)] {
+        flip_at(&file, page + ROOT_OFFSET, bit);
+    }
+}
 
-        // `data.sums` has a copy of the meta page, so the salvage loses nothing.
+/// Regression: LMDB found no keyspaces under the wrong root, and the node began a new store.
+#[test]
+fn a_flipped_bit_in_the_number_of_the_root_page_never_starts_an_empty_store() {
+    let (mut home, config) = filled();
+    for bit in 0..6 {
+        damage_root(&home, bit);
         let node = Node::server(home, &config, PROVISIONED);
         check_all_items(&node.client());
-        wait_until_repaired(&meta, u64::from(bit) + 1);
+        wait_until_repaired(&meta(&node.home), u64::from(bit) + 1);
         home = node.stop();
     }
+}
+
+/// A kill ends the process as abruptly as the SIGBUS of an unreadable sector.
+#[test]
+fn a_node_that_crashes_between_its_salvages_stops_after_the_fourth() {
+    let (mut home, config) = filled();
+    for _ in 0..3 {
+        damage_root(&home, 0);
+        home = Node::server(home, &config, PROVISIONED).kill();
+    }
+    damage_root(&home, 0);
+    let ran = home.configure(&config).fail(&["server", "--single-node"]);
+    assert_eq!(ran.code, 5, "{ran:?}");
+
+    // The operator's start begins a new count.
+    damage_root(&home, 0);
+    let node = Node::server(home, &config, PROVISIONED);
+    check_all_items(&node.client());
+    wait_until_repaired(&meta(&node.home), 5);
 }
 
 #[test]
