@@ -28,6 +28,7 @@ mod recorded;
 mod records;
 mod rust_only;
 mod scripts;
+mod searching;
 mod terminal;
 mod transfer;
 mod typed;

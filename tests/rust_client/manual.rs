@@ -21,6 +21,7 @@ const COMMANDS: [&str; 37] = [
     "rm",
     "take",
     "ls",
+    "find",
     "du",
     "watch",
     "conflicts",

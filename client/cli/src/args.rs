@@ -80,6 +80,7 @@ pub(crate) enum Command {
     Rm(interactive::rm::Rm),
     Take(interactive::get::Take),
     Ls(interactive::ls::Ls),
+    Find(interactive::find::Find),
     Du(interactive::du::Du),
     Watch(interactive::watch::Watch),
     Conflicts(interactive::resolve::Conflicts),

@@ -10,7 +10,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Items",
         &[
-            "get", "set", "rm", "pop", "incr", "touch", "ls", "du", "watch",
+            "get", "set", "rm", "pop", "incr", "touch", "ls", "find", "du", "watch",
         ],
     ),
     (
@@ -48,7 +48,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
 ];
 
 /// Two example invocations for the help of each command. A test runs all examples in this order.
-const EXAMPLES: [(&str, [&str; 2]); 41] = [
+const EXAMPLES: [(&str, [&str; 2]); 42] = [
     (
         "set",
         [
@@ -143,10 +143,17 @@ const EXAMPLES: [(&str, [&str; 2]); 41] = [
     ),
     ("ls", ["k2v-cli ls", "k2v-cli ls carts --prefix a"]),
     (
+        "find",
+        [
+            "k2v-cli find milk --prefix u/ann/",
+            "k2v-cli find --field camera.model=X100",
+        ],
+    ),
+    (
         "du",
         [
             "k2v-cli du --sort bytes",
-            "k2v-cli du --prefix photo --bytes",
+            "k2v-cli du --prefix u/ --depth 1",
         ],
     ),
     (

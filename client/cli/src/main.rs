@@ -102,6 +102,7 @@ async fn run(command: Command, session: &mut Session) -> Result<(), Failure> {
         Command::Rm(rm) => rm.run(session).await,
         Command::Take(take) => take.run(session).await,
         Command::Ls(ls) => ls.run(session).await,
+        Command::Find(find) => find.run(session).await,
         Command::Du(du) => du.run(session).await,
         Command::Watch(watch) => watch.run(session).await,
         Command::Conflicts(conflicts) => conflicts.run(session).await,

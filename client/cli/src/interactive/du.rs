@@ -8,6 +8,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use k2v_client::{KeyRange, PartitionCounts};
 use serde::Serialize;
 use std::cmp::Reverse;
+use std::num::NonZeroUsize;
 
 /// Count items, values and value bytes, per partition and in total
 ///
@@ -20,13 +21,17 @@ pub(crate) struct Du {
     /// Only partitions whose key begins with this prefix
     #[arg(short, long, value_name = "TEXT", conflicts_with = "pk")]
     prefix: Option<String>,
+    /// Add up the partitions whose keys are equal up to the Nth `/` after the prefix, and list the
+    /// largest sums first
+    #[arg(short, long, value_name = "N", conflicts_with_all = ["pk", "summarize"])]
+    depth: Option<NonZeroUsize>,
     /// Print only the total
     #[arg(short, long)]
     summarize: bool,
     /// Print sizes in bytes instead of KiB and MiB
     #[arg(short, long)]
     bytes: bool,
-    /// Sort the partitions by this count, the largest first; this reads the whole index into memory
+    /// Sort the partitions by this count, the largest first; this keeps all rows in memory
     #[arg(long, value_name = "WHAT", conflicts_with = "summarize")]
     sort: Option<SortBy>,
 }
@@ -79,10 +84,22 @@ impl Du {
         }
 
         let mut partitions = bucket.partitions().range(self.range()).boxed_local();
-        if let Some(sort) = self.sort {
-            let mut all: Vec<PartitionCounts> = partitions.try_collect().await?;
-            all.sort_by_key(|partition| Reverse(sort.of(partition)));
-            partitions = stream::iter(all).map(Ok).boxed_local();
+        let mut merged = 0;
+        if let Some(sort) = self.sort.or(self.depth.and(Some(SortBy::Bytes))) {
+            let mut rows: Vec<PartitionCounts> = Vec::new();
+            while let Some(mut partition) = partitions.try_next().await? {
+                let folder_length = self.folder(&partition.partition_key).len();
+                partition.partition_key.truncate(folder_length);
+                match rows.last_mut() {
+                    Some(last) if last.partition_key == partition.partition_key => {
+                        add_counts(last, &partition);
+                        merged += 1;
+                    }
+                    _ => rows.push(partition),
+                }
+            }
+            rows.sort_by_key(|row| Reverse(sort.of(row)));
+            partitions = stream::iter(rows).map(Ok).boxed_local();
         }
 
         while let Some(partition) = partitions.try_next().await? {
@@ -114,6 +131,7 @@ impl Du {
             }
         }
 
+        total.partitions += merged;
         match format {
             Format::Table => {
                 let noun = crate::output::count(total.partitions, "partition");
@@ -134,6 +152,17 @@ impl Du {
             Format::Jsonl => out.json_line(&serde_json::json!({ "total": total })),
             Format::Raw => out.line(&total.bytes.to_string()),
         }
+    }
+
+    /// Returns the beginning of `key` that `--depth` selects, or the whole key if it is not that
+    /// deep.
+    fn folder<'k>(&self, key: &'k str) -> &'k str {
+        let prefix_length = self.prefix.as_ref().map_or(0, String::len);
+        let mut slashes = key
+            .match_indices('/')
+            .filter(|(at, _)| *at >= prefix_length);
+        let last = self.depth.and_then(|depth| slashes.nth(depth.get() - 1));
+        last.map_or(key, |(at, _)| &key[..=at])
     }
 
     fn range(&self) -> KeyRange {
@@ -158,6 +187,13 @@ impl Du {
             key,
         ]
     }
+}
+
+fn add_counts(sum: &mut PartitionCounts, partition: &PartitionCounts) {
+    sum.entries = sum.entries.saturating_add(partition.entries);
+    sum.conflicts = sum.conflicts.saturating_add(partition.conflicts);
+    sum.values = sum.values.saturating_add(partition.values);
+    sum.bytes = sum.bytes.saturating_add(partition.bytes);
 }
 
 fn total_of(partition: &PartitionCounts) -> Total {

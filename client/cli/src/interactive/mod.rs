@@ -4,6 +4,7 @@ pub(crate) mod copy;
 pub(crate) mod doctor;
 pub(crate) mod du;
 pub(crate) mod export;
+pub(crate) mod find;
 pub(crate) mod get;
 pub(crate) mod import;
 #[cfg(unix)]

@@ -244,6 +244,14 @@ impl Listing {
         }
     }
 
+    /// Prints the rows that have been pushed so far, without waiting for further rows.
+    pub(crate) fn flush(&mut self, out: &mut Out) -> Result<(), Failure> {
+        if self.format == Format::Table {
+            self.table.print_so_far(out)?;
+        }
+        out.flush()
+    }
+
     pub(crate) fn finish(self, out: &mut Out) -> Result<(), Failure> {
         match self.format {
             Format::Table => self.table.finish(out),

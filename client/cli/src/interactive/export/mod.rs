@@ -11,6 +11,7 @@ mod target;
 use self::conversion::{Conversion, RecordOptions};
 use self::file::{ExportFile, ExportSource, Interrupted};
 use self::partitions::PartitionReader;
+pub(super) use self::partitions::scan;
 use crate::failure::Failure;
 use crate::output::{Line, count, key};
 use crate::session::Session;
@@ -199,6 +200,7 @@ impl Export {
             has_tombstones: self.tombstones,
             has_receipts: self.records.is_lossless(),
             takes_snapshots: !self.no_snapshot,
+            rested: None,
             exported: 0,
         };
         if self.pk.is_empty() {

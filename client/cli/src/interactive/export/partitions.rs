@@ -10,6 +10,7 @@ use indicatif::ProgressBar;
 use k2v_client::{
     BatchRead, Bucket, Entry, Error, KeyRange, Page, PartitionCounts, RECEIPT_PREFIX, Value,
 };
+use std::time::{Duration, Instant};
 
 /// The maximum number of items of a small partition, including deleted items. A server's page,
 /// which it reads from one snapshot, has fewer than 1,000 items.
@@ -25,6 +26,34 @@ const REQUEST_PARTITIONS_MAX: usize = 250;
 /// bounds the size of a response.
 const REQUEST_ITEMS_MAX: u64 = 5_000;
 
+/// The time for which a [`scan`] works before it rests.
+const WORK_PERIOD: Duration = Duration::from_millis(50);
+
+/// The longest rest of a [`scan`]. Work can seem to take longer if the output is not being read.
+const REST_MAX: Duration = Duration::from_secs(5);
+
+/// Passes the live items of the partitions in `range` to `sink`, and returns their number. Rests
+/// for as long as it has worked, so it slows down when the server is busy.
+pub(in crate::interactive) async fn scan(
+    bucket: &Bucket,
+    range: KeyRange,
+    sink: &mut Sink<'_>,
+    bar: &ProgressBar,
+) -> Result<u64, Failure> {
+    let mut reader = PartitionReader {
+        bucket,
+        sink: &mut |line| sink(line),
+        bar,
+        has_tombstones: false,
+        has_receipts: false,
+        takes_snapshots: false,
+        rested: Some(Instant::now()),
+        exported: 0,
+    };
+    reader.range(range).await?;
+    Ok(reader.exported)
+}
+
 /// Passes the items of partitions to a sink.
 pub(super) struct PartitionReader<'a> {
     pub(super) bucket: &'a Bucket,
@@ -35,6 +64,8 @@ pub(super) struct PartitionReader<'a> {
     pub(super) has_receipts: bool,
     /// Whether large partitions are read as snapshots. Cleared if the server has no watches.
     pub(super) takes_snapshots: bool,
+    /// The end of the last rest, or `None` if the reader never rests.
+    pub(super) rested: Option<Instant>,
     /// The number of items passed to the sink so far.
     pub(super) exported: u64,
 }
@@ -79,6 +110,7 @@ impl PartitionReader<'_> {
         while let Some(entry) = items.try_next().await? {
             self.bar.inc(1);
             self.emit(&line_of(pk, entry))?;
+            self.rest().await;
         }
         Ok(())
     }
@@ -109,7 +141,16 @@ impl PartitionReader<'_> {
             }
             self.bar.inc(self.exported - before);
         }
+        self.rest().await;
         Ok(())
+    }
+
+    async fn rest(&mut self) {
+        let worked = self.rested.map(|rested| rested.elapsed());
+        if let Some(worked) = worked.filter(|worked| *worked >= WORK_PERIOD) {
+            tokio::time::sleep(worked.min(REST_MAX)).await;
+            self.rested = Some(Instant::now());
+        }
     }
 
     fn emit(&mut self, line: &Line) -> Result<(), Failure> {
