@@ -69,6 +69,28 @@ class InBrowser(unittest.TestCase):
         return [[" ".join(cell.split()) for cell in row] for row in rows]
 
 
+class Searching(InBrowser):
+    def test_a_search_continues_by_itself_and_can_be_stopped(self):
+        self.sign_in(node)
+        node.bucket("photos")
+        node.put("photos", [(f"u/ann/{n % 2}", f"{n:03}", b'{"tags": ["kids"]}') for n in range(130)])
+        self.visit("/browse", bucket="photos", prefix="u/")
+        self.follow("Search")
+        self.fill("JSON field", "tags=kids")
+
+        held = []
+        self.page.route("**/*from_pk*", lambda route: held.append(route))
+        self.submit("Search")
+        self.press("Stop")
+        matches = self.page.locator("#matches a[href*='/item']")
+        expect(matches).to_have_count(50)
+
+        self.page.unroute("**/*from_pk*")
+        self.press("Continue")
+        self.sees("The search is complete.")
+        expect(matches).to_have_count(130)
+
+
 class WithScript(InBrowser):
     def setUp(self):
         self.sign_in(node)

@@ -8,6 +8,7 @@ import pathlib
 import re
 import subprocess
 import unittest
+import urllib.parse
 
 from harness import HOSTILE_KEYS, HOSTILE_VALUE, PROGRAM, Node, Session, page_path
 
@@ -369,6 +370,48 @@ class Contents(unittest.TestCase):
                 listed += map(int, re.findall(r"<bdi>(\d{4})", page.text))
                 path = page.link("Next")
             self.assertEqual(listed, list(expected))
+
+    def test_the_steps_of_a_search_find_every_match_once(self):
+        node.bucket("searched")
+        items = [(f"u/ann/{n % 3}", f"{n:03}", json.dumps({"n": n % 2, "t": "Café"}).encode()) for n in range(330)]
+        items += [(f"u/ann/small/{n}", "k", b'{"n": 1}') for n in range(420)]
+        items += [("u/ann/" + key, key, b'{"n": 1}') for key in HOSTILE_KEYS]
+        for at in range(0, len(items), 500):
+            node.put("searched", items[at : at + 500])
+        node.put("searched", [("u/bob/0", "k", b'{"n": 1}'), ("u/ann/0", "~copy/1", b'{"n": 1}')])
+
+        def found(**query):
+            path, links = page_path("/search", bucket="searched", prefix="u/ann/", **query), []
+            while path:
+                page = operator.get(path)
+                self.assertFalse("<img src=x" in page.text)
+                links += [html.unescape(link) for link in re.findall(r'href="(/console/item\?[^"]*)"', page.text)]
+                path = page.link("Continue")
+            return [tuple(urllib.parse.parse_qs(link)[name][0] for name in ["pk", "sk"]) for link in links]
+
+        self.assertEqual(found(field="n=1"), sorted((pk, sk) for pk, sk, value in items if json.loads(value)["n"]))
+        self.assertEqual(found(text="CAFÉ"), sorted((pk, sk) for pk, sk, _ in items[:330]))
+        self.assertIn("NAME=VALUE", operator.get(page_path("/search", bucket="searched", field="n")).text)
+        without_items = Session(node, node.token("ListBuckets"))
+        self.assertEqual(without_items.get(page_path("/search", bucket="searched", text="a")).status, 403)
+
+    def test_folders_can_be_sorted_by_their_whole_size(self):
+        node.bucket("sized")
+        node.put("sized", [(f"u/bob/{n}", "k", b"x") for n in range(450)] + [("u/ann/a", "k", b"x" * 440), ("u/cy", "k", b"x" * 460)])
+        page = operator.get(operator.get(page_path("/browse", bucket="sized", prefix="u/")).link("By size"))
+        self.assertEqual(re.findall(r"<bdi>(ann/|bob/|cy)</bdi>", page.text), ["cy", "bob/", "ann/"])
+
+    def test_only_harmless_images_are_displayed_and_encrypted_values_are_labelled(self):
+        values = {"gif": b"GIF89a<script>", "svg": b"<svg onload='alert(1)'/>", "sealed": b"\xf5" + bytes(40)}
+        node.put("dev", [("kinds", sk, value) for sk, value in values.items()])
+        pages = {sk: operator.get(page_path("/item", bucket="dev", pk="kinds", sk=sk)) for sk in values}
+        self.assertEqual([sk for sk in values if "/item/image" in pages[sk].text], ["gif"])
+        self.assertEqual([sk for sk in values if ">encrypted<" in pages[sk].text], ["sealed"])
+        self.assertRegex(operator.get(page_path("/browse", bucket="dev", pk="kinds")).text, ">GIF image<.*>encrypted<")
+
+        gif, svg = (operator.get(pages[sk].link("Download").replace("/download", "/image")) for sk in ["gif", "svg"])
+        self.assertEqual((gif.body, gif.headers["content-type"], svg.status), (values["gif"], "image/gif", 400))
+        self.assertIn("sandbox", gif.headers["content-security-policy"])
 
     def test_a_queue_shows_its_jobs_by_name_and_state(self):
         past, future = "1700000000000", "9000000000000"

@@ -4,6 +4,7 @@
 //! fills a whole chunk, the rest of that folder is skipped.
 
 use super::items::ListingPage;
+use std::cmp::Reverse;
 use troupe_store::partition::PartitionCounters;
 use troupe_store::range::KeyRange;
 
@@ -52,7 +53,8 @@ pub(super) async fn fold<E>(
     let mut rows = Vec::new();
     for _ in 1..limits.reads_max {
         let piece = read(range.clone()).await?;
-        let mut folded = fold_piece(prefix, piece.rows);
+        let mut folded = Vec::new();
+        fold_into(&mut folded, prefix, piece.rows);
         if let Some(next) = &piece.next {
             advance(&mut range, &mut folded, prefix, next);
         }
@@ -71,6 +73,45 @@ pub(super) async fn fold<E>(
     Ok(ListingPage { rows, next })
 }
 
+/// Lists the largest folders and partitions in `range` by their value bytes, the largest first.
+/// The arguments are those of [`fold`], but large folders are counted completely.
+///
+/// If the reads run out, `next` is the first partition key that was not counted.
+pub(super) async fn largest<E>(
+    prefix: &str,
+    mut range: KeyRange,
+    limits: FoldLimits,
+    read: impl AsyncFn(KeyRange) -> Result<ListingPage<PartitionCounters>, E>,
+) -> Result<ListingPage<FoldedRow>, E> {
+    let keep_largest = |rows: &mut Vec<(String, FoldedRow)>| {
+        rows.sort_by_key(|(_, row)| Reverse(row.counters.bytes));
+        rows.truncate(limits.rows_max);
+    };
+
+    let mut rows = Vec::new();
+    let mut next = None;
+    for _ in 0..limits.reads_max {
+        // The next read may continue the last folder, so that folder stays at the end.
+        let open = rows.pop();
+        keep_largest(&mut rows);
+        rows.extend(open);
+
+        let piece = read(range.clone()).await?;
+        fold_into(&mut rows, prefix, piece.rows);
+        next = piece.next;
+        let Some(next) = &next else { break };
+        range.begin_at(next);
+    }
+
+    if let (Some((_, last)), Some(next)) = (rows.last_mut(), &next)
+        && folder_of(prefix, next) == Some(&last.name)
+    {
+        last.kind = RowKind::LargeFolder;
+    }
+    keep_largest(&mut rows);
+    Ok(ListingPage { rows, next })
+}
+
 /// Returns the folder directly below `prefix` that contains `key`, as a full prefix with its
 /// trailing `/`. Returns `None` if `key` is not in such a folder.
 fn folder_of<'k>(prefix: &str, key: &'k str) -> Option<&'k str> {
@@ -78,8 +119,11 @@ fn folder_of<'k>(prefix: &str, key: &'k str) -> Option<&'k str> {
     Some(&key[..=prefix.len() + slash])
 }
 
-fn fold_piece(prefix: &str, piece: Vec<(String, PartitionCounters)>) -> Vec<(String, FoldedRow)> {
-    let mut rows: Vec<(String, FoldedRow)> = Vec::new();
+fn fold_into(
+    rows: &mut Vec<(String, FoldedRow)>,
+    prefix: &str,
+    piece: Vec<(String, PartitionCounters)>,
+) {
     for (key, counters) in piece {
         let folder = folder_of(prefix, &key);
         match rows.last_mut() {
@@ -98,7 +142,6 @@ fn fold_piece(prefix: &str, piece: Vec<(String, PartitionCounters)>) -> Vec<(Str
             }
         }
     }
-    rows
 }
 
 /// Moves the start of `range` to where the next index read should begin. `piece` has the rows of
@@ -144,6 +187,7 @@ mod tests {
     ) -> ListingPage<PartitionCounters> {
         let counters = PartitionCounters {
             entries: 1,
+            bytes: 1,
             ..PartitionCounters::default()
         };
         let mut rows: Vec<_> = keys
@@ -173,6 +217,15 @@ mod tests {
                 let segment = rest.split_inclusive('/').next().unwrap_or_default();
                 *expected.entry(format!("{prefix}{segment}")).or_default() += 1;
             }
+            let mut by_size: Vec<_> = expected.iter().map(|(name, count)| (name.clone(), *count as u64)).collect();
+            by_size.sort_by_key(|(_, count)| Reverse(*count));
+            by_size.truncate(rows_max);
+            let read = async |range: KeyRange| Ok::<_, ()>(index(&keys, &range, read_rows));
+            let limits = FoldLimits { rows_max, reads_max: 81 };
+            let page = largest(&prefix, KeyRange::prefix(&prefix), limits, read).now_or_never().unwrap().unwrap();
+            let rows = page.rows.into_iter().map(|(_, row)| (row.name, row.counters.bytes));
+            prop_assert_eq!((rows.collect::<Vec<_>>(), page.next), (by_size, None));
+
             let mut expected: Vec<_> = expected
                 .into_iter()
                 .map(|(name, count)| (name, count.min(read_rows) as u64, count > read_rows))

@@ -104,8 +104,8 @@ impl ConsoleItems {
     }
 
     /// Lists the first [`INDEX_READ_ROWS_MAX`] partitions in `range` with their counters, like the
-    /// K2V call `ReadIndex`. The receipts of local copies are not counted.
-    pub(super) async fn partitions(
+    /// K2V call `ReadIndex`.
+    pub(super) async fn index(
         &self,
         bucket: BucketId,
         range: KeyRange,
@@ -121,7 +121,17 @@ impl ConsoleItems {
                 IndexEntry::End(next) => break next,
             }
         };
+        Ok(ListingPage { rows, next })
+    }
 
+    /// Lists partitions like [`ConsoleItems::index`], but does not count the receipts of local
+    /// copies. That costs a read of each partition.
+    pub(super) async fn partitions(
+        &self,
+        bucket: BucketId,
+        range: KeyRange,
+    ) -> Result<ListingPage<PartitionCounters>, ApiError> {
+        let ListingPage { rows, next } = self.index(bucket, range).await?;
         let partition = |key: &str| Some(Partition::new(bucket, PartitionKey::new(key).ok()?));
         let read =
             async |bytes_max| without_receipts(&self.replicas, partition, &rows, bytes_max).await;

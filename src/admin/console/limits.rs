@@ -116,3 +116,11 @@ pub(super) const SCANNED_PAGES_MAX: usize = 16;
 /// The maximum number of jobs that a queue's page counts, starting with the earliest. If there are
 /// more, the page names the command that counts all jobs.
 pub(super) const JOBS_COUNTED_MAX: u64 = 10_000;
+
+/// The time after which one request of a search scans no further partition. The page then links to
+/// the next step.
+pub(super) const SEARCH_STEP: Duration = Duration::from_millis(250);
+
+/// The maximum number of index reads for sorting folders by size, which covers 100,000 partitions.
+/// If there are more, the page names the command that counts all of them.
+pub(super) const SORTED_INDEX_READS_MAX: usize = 250;

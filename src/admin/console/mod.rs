@@ -18,6 +18,7 @@ mod pages;
 mod record;
 mod session;
 mod stored_text;
+mod value_kind;
 mod visit;
 mod widgets;
 

@@ -4,6 +4,7 @@
 //! the surrounding text, look like a different key, or make a page too large.
 
 use super::limits::{CELL_BYTES_MAX, INDENT_LEVELS_MAX, LINE_BYTES_MAX};
+use super::value_kind::{ImageFormat, looks_encrypted};
 use maud::{Html, ToHtml, html};
 use serde::de::IgnoredAny;
 use std::fmt::Write;
@@ -86,6 +87,10 @@ pub(super) fn preview(bytes: &[u8]) -> Html {
     let text = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
     if bytes.is_empty() {
         html! { span.faint { "empty" } }
+    } else if looks_encrypted(bytes) {
+        html! { span.badge.neutral { "encrypted" } }
+    } else if let Some(image) = ImageFormat::of(bytes) {
+        html! { span.badge.neutral { (image.name) } }
     } else if text.contains('\0') || (text.len() < bytes.len() && text.len() + 3 < CELL_BYTES_MAX) {
         html! { span.faint { @for byte in bytes.iter().take(24) { (format!("{byte:02x} ")) } } }
     } else {

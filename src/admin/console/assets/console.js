@@ -4,6 +4,7 @@ const HEADERS = { "x-console-script": "1" };
 const REFRESH_MS = 4000;
 const AFTER_CHANGE_MS = 250;
 const TYPING_MS = 150;
+const SEARCH_ROWS = 400;
 
 const main = document.querySelector("main");
 const parse = (html) => new DOMParser().parseFromString(html, "text/html");
@@ -125,6 +126,57 @@ for (const form of document.querySelectorAll("form.filter")) {
     clearTimeout(timer);
     timer = setTimeout(apply, TYPING_MS);
   });
+}
+
+// Continue a search step by step, until the user stops it or many rows have been added. After each step, rest for as
+// long as the step took, so that the search yields to applications.
+
+const progress = document.getElementById("progress");
+const searchButton = element("button", { type: "button" });
+let search = null;
+
+function stopSearch() {
+  search?.abort();
+  search = null;
+  searchButton.textContent = "Continue";
+}
+
+async function continueSearch() {
+  const { signal } = (search = new AbortController());
+  searchButton.textContent = "Stop";
+  showError(progress, null);
+  const matches = document.querySelector("#matches tbody");
+  const scanned = progress.querySelector("data");
+  const rowsMax = matches.rows.length + SEARCH_ROWS;
+  try {
+    while (!signal.aborted && matches.rows.length < rowsMax) {
+      const began = performance.now();
+      const response = await fetch(searchButton.value, { headers: HEADERS, signal });
+      if (response.redirected) return location.reload();
+      const page = parse(await response.text());
+      if (!response.ok) throw new Error(page.querySelector("[role=alert]")?.textContent ?? response.statusText);
+
+      matches.append(...page.querySelector("#matches tbody").rows);
+      scanned.value = Number(scanned.value) + Number(page.querySelector("#progress data").value);
+      scanned.textContent = `${Number(scanned.value).toLocaleString("en")} items`;
+      progress.querySelector(".place").replaceWith(page.querySelector("#progress .place"));
+      const next = page.querySelector("#progress a");
+      if (!next) return searchButton.remove();
+      searchButton.value = next.getAttribute("href");
+      await new Promise((resume) => setTimeout(resume, performance.now() - began));
+    }
+  } catch (error) {
+    if (!signal.aborted) showError(progress, error.message);
+  }
+  if (!signal.aborted) stopSearch();
+}
+
+const firstStep = progress?.querySelector("a");
+if (firstStep) {
+  searchButton.value = firstStep.getAttribute("href");
+  searchButton.addEventListener("click", () => search ? stopSearch() : continueSearch());
+  firstStep.replaceWith(searchButton);
+  continueSearch();
 }
 
 // Submit forms with `fetch`, so that a failed form keeps its input and shows the error.

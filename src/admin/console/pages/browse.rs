@@ -8,16 +8,19 @@ use super::queue;
 use super::snippets;
 use crate::CallFailure;
 use crate::console::fields::url;
-use crate::console::folders::{FoldLimits, FoldedRow, RowKind, fold};
+use crate::console::folders::{FoldLimits, FoldedRow, RowKind, fold, largest};
 use crate::console::frame::{Page, Updates};
 use crate::console::items::ListingPage;
 use crate::console::limits::{
     CELL_BYTES_MAX, FOLDER_LINKS_MAX, INDEX_READS_MAX, LIST_BYTES_MAX, ROWS_MAX,
+    SORTED_INDEX_READS_MAX,
 };
 use crate::console::record;
 use crate::console::stored_text::cell;
 use crate::console::visit::Visit;
-use crate::console::widgets::{checkbox, count, empty, field, filter, fit, pager, size, table};
+use crate::console::widgets::{
+    checkbox, count, empty, field, filter, fit, more, pager, size, table,
+};
 use crate::endpoint::{READ_ITEMS, WRITE_ITEMS};
 use maud::{Html, html};
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
@@ -51,9 +54,14 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
 
     let actions = html! {
         @if visit.may("GetBucketInfo") { a.button href=(url("/bucket", &[("id", &bucket.to_string())])) { "Bucket details" } }
+        a.button href=(visit.query.url("/search", &["bucket"], &[("prefix", visit.query.get("pk").unwrap_or(visit.query.text("prefix")))])) { "Search" }
         @if visit.may(WRITE_ITEMS) { a.button.primary href=(visit.query.url("/item/new", &["bucket", "pk"], &[])) { "New item" } }
     };
     let (title, (body, updates)) = match visit.query.get("pk") {
+        // Sorting reads the whole index, so that page is not refreshed.
+        None if visit.query.has("by_size") => {
+            (name, (partitions(visit, bucket).await?, Updates::Never))
+        }
         None => (name, (partitions(visit, bucket).await?, Updates::Periodic)),
         Some(key) => (key, partition(visit, bucket, key).await?),
     };
@@ -112,7 +120,7 @@ fn folder_links(visit: &Visit<'_>, key: &str) -> Vec<(String, String)> {
 fn folder_url(visit: &Visit<'_>, folder: &str) -> String {
     visit
         .query
-        .url("/browse", &["bucket"], &[("prefix", folder)])
+        .url("/browse", &["bucket", "by_size"], &[("prefix", folder)])
 }
 
 async fn choose_bucket(visit: &Visit<'_>) -> Result<Page, CallFailure> {
@@ -146,12 +154,18 @@ async fn partitions(visit: &Visit<'_>, bucket: BucketId) -> Result<Html, CallFai
     let items = visit.items(READ_ITEMS)?;
     let prefix = visit.query.text("prefix");
     let range = listing(visit).range().map_err(ApiError::from)?;
-    let limits = FoldLimits {
+    let limits = |reads_max| FoldLimits {
         rows_max: ROWS_MAX,
-        reads_max: INDEX_READS_MAX,
+        reads_max,
     };
-    let read = async |range: KeyRange| items.partitions(bucket, range).await;
-    let page = fold(prefix, range, limits, read).await?;
+    let is_by_size = visit.query.has("by_size");
+    let page = if is_by_size {
+        let read = async |range: KeyRange| items.index(bucket, range).await;
+        largest(prefix, range, limits(SORTED_INDEX_READS_MAX), read).await?
+    } else {
+        let read = async |range: KeyRange| items.partitions(bucket, range).await;
+        fold(prefix, range, limits(INDEX_READS_MAX), read).await?
+    };
     // The token may have been revoked while the read waited.
     visit.api.require(READ_ITEMS)?;
 
@@ -162,12 +176,31 @@ async fn partitions(visit: &Visit<'_>, bucket: BucketId) -> Result<Html, CallFai
         ("Conflicts", "num wide"),
         ("Value bytes", "num"),
     ];
-    let rows = rows(
-        visit,
-        page,
-        |_, row| folded_row(visit, row),
-        |rows| table(&columns, rows),
-    );
+    let rows = if is_by_size {
+        let is_full = page.rows.len() == ROWS_MAX || page.next.is_some();
+        let (rows, left_out) = fit(page.rows, (ROWS_MAX, LIST_BYTES_MAX), |(_, row)| {
+            folded_row(visit, row)
+        });
+        html! {
+            @if let Some(next) = &page.next { p.note.warning { "Only the partitions before " (cell(next)) " were counted." } }
+            (table(&columns, &rows))
+            @if is_full || left_out.is_some() { (more("k2v-cli du --depth 1 --prefix PREFIX")) }
+        }
+    } else {
+        rows(
+            visit,
+            page,
+            |_, row| folded_row(visit, row),
+            |rows| table(&columns, rows),
+        )
+    };
+    let order = |by_size| {
+        visit.query.url(
+            "/browse",
+            SELECTION,
+            &[("resume", ""), ("by_size", by_size)],
+        )
+    };
 
     let folders = folder_links(visit, prefix);
     Ok(html! {
@@ -179,6 +212,10 @@ async fn partitions(visit: &Visit<'_>, bucket: BucketId) -> Result<Html, CallFai
                         a href=(folder_url(visit, "")) { "All partitions" }
                         @for (title, href) in &folders { a href=(href) { (cell(title)) } }
                     }
+                }
+                nav.tabs aria-label="Order" {
+                    a href=(order("")) aria-current=[(!is_by_size).then_some("true")] { "By name" }
+                    a href=(order("1")) aria-current=[is_by_size.then_some("true")] { "By size" }
                 }
                 (rows)
             }
@@ -309,6 +346,7 @@ fn range_filter(visit: &Visit<'_>, more_fields: &Html, options: &Html) -> Html {
             ("bucket", query.text("bucket")),
             key,
             ("raw", query.text("raw")),
+            ("by_size", query.text("by_size")),
         ],
         &fields,
     )

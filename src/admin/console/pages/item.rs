@@ -15,6 +15,7 @@ use crate::console::limits::{
     CELL_BYTES_MAX, EDITING_BYTES_MAX, LIST_BYTES_MAX, SIBLINGS_MAX, VALUES_BYTES_MAX,
 };
 use crate::console::stored_text::{self, ValueFormat};
+use crate::console::value_kind::{ImageFormat, looks_encrypted};
 use crate::console::visit::{Done, Visit};
 use crate::console::widgets::{
     Tone, badge, card, checkbox, confirmed, count, empty, field, fit, html_bytes, pager, post_form,
@@ -24,7 +25,7 @@ use crate::dates::rfc3339;
 use crate::endpoint::{READ_ITEMS, WRITE_ITEMS};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
-use actix_web::http::header::{CONTENT_DISPOSITION, CONTENT_SECURITY_POLICY};
+use actix_web::http::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_SECURITY_POLICY};
 use maud::{Html, ToHtml, html};
 use serde::de::IgnoredAny;
 use troupe_base::ids::{Partition, PartitionKey, SortKey};
@@ -36,6 +37,9 @@ const ITEM: &[&str] = &["bucket", "pk", "sk"];
 
 /// The query fields that identify an item and the value that is loaded into the editor.
 const EDITED_VALUE: &[&str] = &["bucket", "pk", "sk", "edit"];
+
+/// The content security policy of a response whose body is a stored value.
+const VALUE_POLICY: &str = "default-src 'none'; sandbox";
 
 /// The label of the checkbox that confirms replacing JSON with something else.
 const NOT_JSON_LABEL: &str = "Save it even if it is not valid JSON";
@@ -105,17 +109,10 @@ pub(super) fn new_page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
 /// Serves one value of an item as a file download. The headers prevent browsers from rendering the
 /// content.
 pub(super) async fn download(visit: &Visit<'_>) -> Result<HttpResponse, CallFailure> {
-    let (partition, sort_key) = address(visit, READ_ITEMS, &visit.query)?;
-    let item = visit.items(READ_ITEMS)?.read(&partition, &sort_key).await?;
-    // The token may have been revoked while the read waited.
-    visit.api.require(READ_ITEMS)?;
-
-    let bytes = chosen(visit, &item, "value")?
-        .bytes
-        .clone()
-        .unwrap_or_default();
-    let name: String = sort_key
-        .as_str()
+    let (item, bytes) = read_value(visit).await?;
+    let name: String = visit
+        .query
+        .text("sk")
         .chars()
         .take(64)
         .map(|c| if c.is_ascii_alphanumeric() { c } else { '-' })
@@ -127,9 +124,32 @@ pub(super) async fn download(visit: &Visit<'_>) -> Result<HttpResponse, CallFail
             CONTENT_DISPOSITION,
             format!("attachment; filename=\"{name}.bin\""),
         ))
-        .insert_header((CONTENT_SECURITY_POLICY, "default-src 'none'; sandbox"))
+        .insert_header((CONTENT_SECURITY_POLICY, VALUE_POLICY))
         .body(bytes);
     Ok(item.attach_share(response))
+}
+
+/// Serves one value of an item for display, if it is an image.
+pub(super) async fn image(visit: &Visit<'_>) -> Result<HttpResponse, CallFailure> {
+    let (item, bytes) = read_value(visit).await?;
+    let format = ImageFormat::of(&bytes).ok_or_else(|| invalid("this value is not an image"))?;
+    let response = HttpResponse::Ok()
+        .content_type(format.media_type)
+        .insert_header((CACHE_CONTROL, "no-store"))
+        .insert_header((CONTENT_SECURITY_POLICY, VALUE_POLICY))
+        .body(bytes);
+    Ok(item.attach_share(response))
+}
+
+/// Reads the item that the query identifies, and the bytes of the value that it selects.
+async fn read_value(visit: &Visit<'_>) -> Result<(ItemView, Vec<u8>), CallFailure> {
+    let (partition, sort_key) = address(visit, READ_ITEMS, &visit.query)?;
+    let item = visit.items(READ_ITEMS)?.read(&partition, &sort_key).await?;
+    // The token may have been revoked while the read waited.
+    visit.api.require(READ_ITEMS)?;
+
+    let bytes = chosen(visit, &item, "value")?.bytes.clone();
+    Ok((item, bytes.unwrap_or_default()))
 }
 
 /// Returns the partition and sort key of the item that the query identifies. A key that is missing
@@ -259,6 +279,7 @@ fn value_card(visit: &Visit<'_>, title: &str, value: &ValueView, bytes_max: usiz
     let format = ValueFormat::of(bytes, visit.query.text("as"));
     let query = &visit.query;
     let is_whole = visit.query.has("whole");
+    let image = ImageFormat::of(bytes).filter(|_| !query.has("as") && !is_whole);
     let from = query
         .text("at")
         .parse()
@@ -278,14 +299,16 @@ fn value_card(visit: &Visit<'_>, title: &str, value: &ValueView, bytes_max: usiz
     html! {
         section.card.value {
             div.heading {
-                h2 { (title) " " small { (size(bytes.len() as u64)) ", " (format.name()) } }
+                h2 { (title) " " small { (size(bytes.len() as u64)) ", " (image.map_or(format.name(), |image| image.name)) } }
+                @if looks_encrypted(bytes) { (badge(Tone::Neutral, "encrypted")) }
                 @if let Some(unix_ms) = value.expires { span.badge.neutral { "expires " (when(&rfc3339(unix_ms))) } }
             }
-            pre class=(format.name()) tabindex="0" { "\n" (content) }
+            @if let Some(image) = image { img.value src=(link("/item/image", "value")) alt=(image.name); }
+            @else { pre class=(format.name()) tabindex="0" { "\n" (content) } }
             div.buttons {
                 @if visit.may(WRITE_ITEMS) { a.button href=(link("/item", "edit")) { @if title == "Value" { "Edit" } @else { "Merge from this" } } }
                 a.button href=(link("/item/download", "value")) { "Download" }
-                @if next.is_some() && !is_whole { a.button href=(link("/item", "whole")) { "Show all" } }
+                @if next.is_some() && !is_whole && image.is_none() { a.button href=(link("/item", "whole")) { "Show all" } }
             }
             @if is_whole { (pager(&position, (from > 0).then(|| ("First", page_link(0))), next.map(page_link))) }
         }

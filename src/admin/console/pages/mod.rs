@@ -12,6 +12,7 @@ mod keys;
 mod layout;
 mod overview;
 mod queue;
+mod search;
 mod snippets;
 
 use super::fields::{Fields, failure};
@@ -28,9 +29,11 @@ pub(super) async fn show(visit: &Visit<'_>, path: &str) -> Result<HttpResponse, 
         "/buckets" => buckets::page(visit).await?,
         "/bucket" => bucket::page(visit).await?,
         "/browse" => browse::page(visit).await?,
+        "/search" => search::page(visit).await?,
         "/item" => return item::page(visit).await,
         "/item/new" => item::new_page(visit)?,
         "/item/download" => return item::download(visit).await,
+        "/item/image" => return item::image(visit).await,
         "/keys" => keys::list_page(visit).await?,
         "/key" => keys::page(visit).await?,
         "/activity" => activity::page(visit).await?,
