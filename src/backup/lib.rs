@@ -17,6 +17,7 @@
 //! | `clone_detection`, `directory_id` | detect that a clone of the cluster writes to the same repository |
 //! | `data_loss` | remembers an accepted loss of data, so that a restore selects a backup from before it |
 //! | `restore` | merges a backup's objects into one sorted stream, and writes the stream to a cluster |
+//! | `item_history` | lists the values that one item has had in the backups |
 //! | `verify`, `prune` | check a repository and delete old backups, without access to the cluster |
 //!
 //! The `troupe backup` commands run this code in their own process, and send the requests to a
@@ -31,6 +32,7 @@ mod continuous;
 mod data_loss;
 mod directory_id;
 mod error;
+mod item_history;
 pub mod limits;
 mod meter;
 mod monitor;
@@ -39,6 +41,7 @@ mod prune;
 mod record;
 mod repository;
 mod restore;
+mod shown_value;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -57,6 +60,7 @@ pub use cluster::{Cluster, ClusterAccess};
 pub use continuous::{BackupStatus, ContinuousBackup};
 pub use directory_id::DirectoryId;
 pub use error::BackupError;
+pub use item_history::{HistoryOptions, ItemHistory, ItemVersion, item_history};
 pub use meter::{Meter, MeterReading};
 pub use monitor::{BackupMonitor, BackupStopped};
 pub use prune::{Pruned, Retention, prune};
@@ -65,7 +69,8 @@ pub use repository::encryption::{PrivateKeys, Recipient};
 pub use repository::location::RepositoryLocation;
 pub use repository::{BackupSpan, Repository};
 pub use restore::{
-    KeyBound, KeyGap, MissingExtent, MissingPart, PartitionFilter, Restore, RestoreOptions,
-    RestoreReport, RestoreTime, RestoredBucket,
+    KeyBound, KeyGap, ListedItem, MissingExtent, MissingPart, PartitionFilter, Restore,
+    RestoreOptions, RestoreReport, RestoreTime, RestoredBucket, ValueChange,
 };
+pub use shown_value::{ShownContent, ShownValue};
 pub use verify::{ObjectFault, Verification, verify};

@@ -217,6 +217,10 @@ pub(crate) const LOSS_RECOVERY_SPAN: Duration = Duration::from_secs(7 * 86_400);
 /// counted.
 pub const LISTED_ITEMS_MAX: usize = 1000;
 
+/// The maximum number of bytes of one value that a dry run or an item's history shows. The rest of a
+/// longer value is left out, which bounds the size of a report.
+pub const SHOWN_VALUE_BYTES_MAX: usize = 16 << 10;
+
 /// If no backup was made for this long before a prune's cutoff, a clock may have jumped ahead. The
 /// prune then measures the retention period from the last backup before the gap. The value exceeds
 /// a week, so that weekly backups do not trigger this rule.

@@ -5,7 +5,7 @@ use super::damage::skip_if_damaged;
 use super::live::{Usage, is_transient};
 use super::sorter::Entry;
 use super::source::{ItemState, Records, SkippedChunks};
-use super::{Part, Restore};
+use super::{ListedItem, Part, Restore};
 use crate::cluster::request::{ChangedItem, Keys, Request, RestoreCounts, RestoreMode};
 use crate::error::BackupError;
 use crate::limits::{DOWNLOADS_MAX, LISTED_ITEMS_MAX, MESSAGE_BYTES, REQUESTS_MAX};
@@ -25,7 +25,7 @@ pub(super) struct Pass {
     pub(super) possibly_stale: u64,
     /// See [`super::RestoredBucket::left_out`].
     pub(super) left_out: u64,
-    pub(super) listed: Vec<ChangedItem>,
+    pub(super) listed: Vec<ListedItem>,
     pub(super) skipped: Vec<SkippedChunks>,
 }
 
@@ -69,7 +69,7 @@ impl Restore<'_> {
             // Add each key as a deletion, which takes effect unless the backup contains the item.
             while let Some(reads) = reads.try_next().await.map_err(|failure| failure.1)? {
                 let add = async |record: Record, _| {
-                    if record.is_deleted() {
+                    if record.is_deleted() || !filter.selects(&record) {
                         return Ok(());
                     }
                     self.meter.advance(1);
@@ -129,7 +129,7 @@ impl Restore<'_> {
 
             for record in changes
                 .into_iter()
-                .filter(|record| self.options.partitions.admits(&record.partition))
+                .filter(|record| self.options.partitions.selects(record))
             {
                 let entry = Entry {
                     record,
@@ -238,6 +238,8 @@ impl Pass {
             self.possibly_stale += counts.added;
         }
         let room = LISTED_ITEMS_MAX - self.listed.len();
-        self.listed.extend(changed.into_iter().take(room));
+        let listed = changed.into_iter().take(room);
+        self.listed
+            .extend(listed.map(|item| ListedItem { item, values: None }));
     }
 }

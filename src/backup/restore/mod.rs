@@ -20,13 +20,15 @@ mod salvage;
 mod sorter;
 mod source;
 mod target;
+mod values;
 
 pub use damage::{KeyBound, KeyGap, MissingExtent, MissingPart};
 pub use source::PartitionFilter;
+pub use values::{ListedItem, ValueChange};
 
 use super::catalog::{BucketEntry, Catalog, KeyEntry};
 use super::cluster::Cluster;
-use super::cluster::request::{ChangedItem, Description, Request, RestoreCounts, RestoreMode};
+use super::cluster::request::{Description, Request, RestoreCounts, RestoreMode};
 use super::data_loss::DataLoss;
 use super::error::BackupError;
 use super::meter::Meter;
@@ -141,7 +143,7 @@ pub struct RestoredBucket {
     /// or finished them since the backup.
     pub left_out: u64,
     /// The first [`crate::limits::LISTED_ITEMS_MAX`] items that the restore plans to write.
-    pub listed: Vec<ChangedItem>,
+    pub listed: Vec<ListedItem>,
 }
 
 /// A restore that has been planned and checked, but has not changed the cluster yet.
@@ -614,7 +616,9 @@ impl<'a> Restore<'a> {
         };
 
         let partitions = self.cluster.partitions(id, "");
-        let has_others = partitions.try_any(|listed| ready(!filter.admits(&listed.key)));
+        let is_whole = !matches!(filter, PartitionFilter::Items(..));
+        let has_others =
+            partitions.try_any(|listed| ready(!is_whole || !filter.admits(&listed.key)));
         if has_others.await? {
             return Err(BackupError::Refused(format!(
                 "an interrupted restore into `{}` has left other partitions than the chosen ones in the \

@@ -11,9 +11,9 @@ use crate::repository::names::{Baseline, Name, ObjectId};
 use futures_util::future::try_join_all;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
-use troupe_base::ids::PartitionKey;
+use troupe_base::ids::{PartitionKey, SortKey};
 
-/// Selects the partitions that a restore includes.
+/// Selects the partitions that a restore includes, or some items of one partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PartitionFilter {
     All,
@@ -21,6 +21,8 @@ pub enum PartitionFilter {
     One(PartitionKey),
     /// The partitions whose keys begin with this prefix.
     Prefix(PartitionKey),
+    /// Only the items with these sort keys in this partition.
+    Items(PartitionKey, BTreeSet<SortKey>),
 }
 
 /// The repository objects from which one bucket is restored, and which of them are skipped because
@@ -95,35 +97,59 @@ impl PartitionFilter {
     pub(super) fn prefix(&self) -> &str {
         match self {
             PartitionFilter::All => "",
-            PartitionFilter::One(key) | PartitionFilter::Prefix(key) => key.as_str(),
+            PartitionFilter::One(key)
+            | PartitionFilter::Prefix(key)
+            | PartitionFilter::Items(key, _) => key.as_str(),
         }
     }
 
     pub(super) fn admits(&self, partition: &PartitionKey) -> bool {
         match self {
-            PartitionFilter::One(key) => partition == key,
+            PartitionFilter::One(key) | PartitionFilter::Items(key, _) => partition == key,
             PartitionFilter::All | PartitionFilter::Prefix(_) => {
                 partition.as_str().starts_with(self.prefix())
             }
         }
     }
 
-    /// Returns whether `gap` may contain a partition that the filter selects.
+    pub(super) fn selects(&self, record: &Record) -> bool {
+        self.admits(&record.partition)
+            && self
+                .sort_keys()
+                .is_none_or(|keys| keys.contains(&record.sort_key))
+    }
+
+    fn sort_keys(&self) -> Option<&BTreeSet<SortKey>> {
+        match self {
+            PartitionFilter::Items(_, keys) => Some(keys),
+            _ => None,
+        }
+    }
+
+    /// Returns whether `gap` may contain an item that the filter selects.
     pub(super) fn overlaps(&self, gap: &KeyGap) -> bool {
-        let ends_before = |before: &KeyBound| self.is_before(&before.partition_key);
-        let begins_after = |after: &KeyBound| self.is_after(&after.partition_key);
+        let ends_before = |before: &KeyBound| self.is_before(before.key());
+        let begins_after = |after: &KeyBound| self.is_after(after.key());
         !gap.before.as_ref().is_some_and(ends_before)
             && !gap.after.as_ref().is_some_and(begins_after)
     }
 
-    /// Returns whether `partition` sorts before all partitions that the filter selects.
-    fn is_before(&self, partition: &PartitionKey) -> bool {
-        partition.as_str() < self.prefix()
+    /// Returns whether an item sorts before all items that the filter selects.
+    fn is_before(&self, (partition, sort_key): (&PartitionKey, &SortKey)) -> bool {
+        if !self.admits(partition) {
+            return partition.as_str() < self.prefix();
+        }
+        let first = self.sort_keys().and_then(BTreeSet::first);
+        first.is_some_and(|first| sort_key < first)
     }
 
-    /// Returns whether `partition` sorts after all partitions that the filter selects.
-    fn is_after(&self, partition: &PartitionKey) -> bool {
-        !self.is_before(partition) && !self.admits(partition)
+    /// Returns whether an item sorts after all items that the filter selects.
+    fn is_after(&self, (partition, sort_key): (&PartitionKey, &SortKey)) -> bool {
+        if !self.admits(partition) {
+            return partition.as_str() > self.prefix();
+        }
+        let last = self.sort_keys().and_then(BTreeSet::last);
+        last.is_some_and(|last| sort_key > last)
     }
 
     /// Returns the chunks of `baseline` that may contain partitions selected by the filter, and the
@@ -131,7 +157,7 @@ impl PartitionFilter {
     ///
     /// A baseline stores no keys, so this is a binary search that downloads chunks. The result
     /// includes any unreadable chunks at both ends of the range.
-    pub(super) async fn chunks(
+    pub(crate) async fn chunks(
         &self,
         repository: &Repository,
         baseline: ObjectId,
@@ -140,14 +166,14 @@ impl PartitionFilter {
         let mut start = 0;
         let mut end = chunks.len();
         if *self != PartitionFilter::All {
-            let is_before = |record: &Record| self.is_before(&record.partition);
+            let is_before = |record: &Record| self.is_before(record.key());
             start = partition_point(repository, &chunks, |records| {
                 records.last().is_some_and(is_before)
             })
             .await?
             .start;
 
-            let is_reached = |record: &Record| !self.is_after(&record.partition);
+            let is_reached = |record: &Record| !self.is_after(record.key());
             end = start
                 + partition_point(repository, &chunks[start..], |records| {
                     records.first().is_some_and(is_reached)
@@ -275,7 +301,7 @@ impl<'a> Records<'a> {
                         open.gap.before = records.first().map(KeyBound::of);
                     }
                     self.last_key = records.last().map(KeyBound::of);
-                    records.retain(|record| self.filter.admits(&record.partition));
+                    records.retain(|record| self.filter.selects(record));
                     self.baseline.extend(records);
                 }
             }

@@ -21,6 +21,7 @@ mod reuse;
 mod runs;
 mod s3;
 mod seeds;
+mod single_items;
 mod world;
 
 pub(crate) use races::repository_of_two_backups;

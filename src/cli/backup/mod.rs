@@ -3,6 +3,7 @@
 
 mod progress;
 mod text;
+mod values;
 
 use super::client::{Client, ClientError};
 use super::error::CliError;
@@ -14,19 +15,20 @@ use jiff::{Span, Timestamp};
 use progress::Display;
 use reqwest::StatusCode;
 use serde_json::json;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 use troupe_backup::{
-    BackupError, BackupOptions, BackupRequest, BackupTime, Cluster, ClusterAccess, Meter,
-    PartitionFilter, PrivateKeys, Recipient, Repository, RepositoryLocation, Restore,
+    BackupError, BackupOptions, BackupRequest, BackupTime, Cluster, ClusterAccess, HistoryOptions,
+    Meter, PartitionFilter, PrivateKeys, Recipient, Repository, RepositoryLocation, Restore,
     RestoreCounts, RestoreMode, RestoreOptions, RestoreTime, Retention, Verification,
 };
-use troupe_base::ids::PartitionKey;
+use troupe_base::ids::{PartitionKey, SortKey};
 use troupe_config::Secret;
 use troupe_control::Alias;
 
 /// Runs a `troupe backup` command. `client` is called only by commands that need a node, so
-/// `auth-key`, `list`, `verify` and `prune` work without a node or its configuration.
+/// `auth-key`, `list`, `history`, `verify` and `prune` work without a node or its configuration.
 pub(super) async fn run(
     client: &dyn Fn() -> Result<Client, CliError>,
     command: BackupCommand,
@@ -78,6 +80,7 @@ pub(super) async fn run(
                 .await?;
             Ok(Report::new(&spans, text::spans(&spans)))
         }
+        BackupCommand::History(args) => history(args, &display).await,
         BackupCommand::Verify {
             repository,
             identity,
@@ -162,6 +165,39 @@ fn judge(found: &Verification, max_age: Option<Duration>) -> Option<&'static str
     Some(reason)
 }
 
+async fn history(args: HistoryArgs, display: &Display) -> Result<Report, CliError> {
+    let repository = open(&args.repository, &args.identity).await?;
+    let options = HistoryOptions {
+        bucket: args.bucket,
+        partition: args.partition,
+        sort_key: args.sort_key,
+        since: args.since.map(|since| match since {
+            RestoreTime::At(time) => time,
+            RestoreTime::Ago(span) => BackupTime::now().minus(span),
+        }),
+        limit: args.limit.get(),
+    };
+    let history = display
+        .during(troupe_backup::item_history(
+            &repository,
+            &options,
+            &display.meter,
+        ))
+        .await?;
+
+    let failure = if !history.unreadable.is_empty() {
+        Some("some backups cannot be read, so versions may be missing: run `troupe backup verify`")
+    } else if history.versions.is_empty() {
+        Some("no backup has this bucket: check its name, and --since")
+    } else if history.versions.iter().all(|it| it.values.is_empty()) && !history.has_more {
+        Some("no backup has this item: check the partition key and the sort key")
+    } else {
+        None
+    };
+    let text = values::history(&history, &options);
+    Ok(Report::new(&history, text).failing(failure.map(CliError::BadBackups)))
+}
+
 async fn restore(
     client: Client,
     args: &RestoreArgs,
@@ -170,7 +206,7 @@ async fn restore(
     let node = NodeAccess::connect(client, "RestoreBackup").await?;
     let repository = open(&args.repository, &args.identity).await?;
     let options = args.options();
-    let restore = display
+    let mut restore = display
         .during(Restore::plan(
             Cluster(&node),
             &repository,
@@ -178,6 +214,9 @@ async fn restore(
             &display.meter,
         ))
         .await?;
+    if args.dry_run {
+        display.during(restore.read_values()).await?;
+    }
     let plan = restore.report();
     let mut text = text::planned(plan, &options, args.dry_run);
     match restore.check_mode() {
@@ -198,7 +237,7 @@ async fn restore(
         .iter()
         .all(|bucket| bucket.items == RestoreCounts::default() && bucket.left_out == 0);
     if options.partitions != PartitionFilter::All && is_empty {
-        let reason = "the backup has no item in these partitions: check the key, or choose an earlier backup with --at";
+        let reason = "the backup has no item with these keys: check them, or choose an earlier backup with --at";
         let failure = incomplete.unwrap_or(CliError::BadBackups(reason));
         return Ok(Report::new(plan, text).failing(Some(failure)));
     }
@@ -276,6 +315,8 @@ pub(crate) enum BackupCommand {
         #[command(flatten)]
         repository: RepositoryArg,
     },
+    /// List the values that one item has had in the backups, with their times
+    History(HistoryArgs),
     /// Read every object, and list the backups that depend on a damaged, missing or forged object
     Verify {
         #[command(flatten)]
@@ -331,6 +372,29 @@ pub(crate) struct IdentityArg {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct HistoryArgs {
+    #[command(flatten)]
+    repository: RepositoryArg,
+    /// The item's bucket, by its name in the backups
+    #[arg(long, value_name = "NAME")]
+    bucket: String,
+    /// The item's partition key
+    #[arg(long, value_name = "KEY", value_parser = PartitionKey::new)]
+    partition: PartitionKey,
+    /// The item's sort key
+    #[arg(long, value_name = "KEY", value_parser = SortKey::new)]
+    sort_key: SortKey,
+    /// Search only the backups made since this time: 2030-01-31T12:00:00Z, or "2d ago"
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    since: Option<RestoreTime>,
+    /// Stop after this many versions
+    #[arg(long, value_name = "N", default_value = "20")]
+    limit: NonZeroUsize,
+    #[command(flatten)]
+    identity: IdentityArg,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
     repository: RepositoryArg,
@@ -341,6 +405,9 @@ pub(crate) struct RestoreArgs {
     /// Restore only this partition
     #[arg(long, value_name = "KEY", requires = "bucket", conflicts_with = "prefix", value_parser = PartitionKey::new)]
     partition: Option<PartitionKey>,
+    /// Restore only this item of the partition; may be repeated
+    #[arg(long, value_name = "KEY", requires = "partition", conflicts_with = "prefix", value_parser = SortKey::new)]
+    sort_key: Vec<SortKey>,
     /// Restore only the partitions whose keys begin with this prefix, which must end with a
     /// separator such as `/`
     #[arg(long, requires = "bucket", value_parser = crate::prefix::prefix)]
@@ -369,7 +436,7 @@ pub(crate) struct RestoreArgs {
     skip_damaged: bool,
     #[command(flatten)]
     identity: IdentityArg,
-    /// Only read and check the backup, and list the items that would change
+    /// Only read and check the backup, and list the items and values that would change
     #[arg(long)]
     dry_run: bool,
     /// Do not ask for confirmation
@@ -392,7 +459,10 @@ impl RestoreArgs {
         let partitions = self
             .partition
             .clone()
-            .map(PartitionFilter::One)
+            .map(|key| match &self.sort_key[..] {
+                [] => PartitionFilter::One(key),
+                sort_keys => PartitionFilter::Items(key, sort_keys.iter().cloned().collect()),
+            })
             .or(self.prefix.clone().map(PartitionFilter::Prefix));
         RestoreOptions {
             bucket: self.bucket.clone(),

@@ -1,9 +1,10 @@
 //! Formats the results of `troupe backup` as text.
 
+use super::values;
 use crate::report::{or_dash, table};
 use troupe_backup::{
-    BackupSpan, BackupTime, CreatedBackup, KeyBound, KeyGap, MissingExtent, MissingPart,
-    ObjectFault, Pruned, RestoreCounts, RestoreOptions, RestoreReport, Verification,
+    BackupSpan, BackupTime, CreatedBackup, KeyBound, KeyGap, ListedItem, MissingExtent,
+    MissingPart, ObjectFault, Pruned, RestoreCounts, RestoreOptions, RestoreReport, Verification,
 };
 use troupe_config::{Bytes, duration};
 
@@ -248,14 +249,20 @@ pub(super) fn planned(plan: &RestoreReport, options: &RestoreOptions, lists_item
         .iter()
         .filter(|bucket| lists_items && !bucket.listed.is_empty())
     {
-        let rows = bucket.listed.iter().map(|item| {
+        let rows = bucket.listed.iter().map(|ListedItem { item, values }| {
+            let [current, restored] = values.as_ref().map_or_default(values::change);
             vec![
                 item.action.clone(),
                 format!("{:?}", item.partition_key),
                 format!("{:?}", item.sort_key),
+                current,
+                restored,
             ]
         });
-        let items = table(&["Action", "Partition", "Sort key"], rows);
+        let items = table(
+            &["Action", "Partition", "Sort key", "Now", "Restored"],
+            rows,
+        );
         let written = counted(bucket.items.written(), "item");
         text += &format!(
             "{} of {written} in `{}`:\n\n{items}\n\n",

@@ -234,7 +234,23 @@ fn each_mode_changes_what_it_announces_and_subscribers_see_it() {
     );
     let listed = [("0", "add"), ("1", "change"), ("3", "delete")]
         .map(|(sk, action)| json!({ "partitionKey": "p1", "sortKey": sk, "action": action }));
-    assert_eq!(plan["buckets"][0]["listed"], json!(listed));
+    let mut shown = plan["buckets"][0]["listed"].clone();
+    let values = [0, 1, 2].map(|at| {
+        let item = shown[at].as_object_mut().unwrap();
+        ["current", "restored"].map(|side| item.remove(side).unwrap().as_array().unwrap().len())
+    });
+    assert_eq!((shown, values), (json!(listed), [[0, 1], [1, 1], [1, 0]]));
+
+    let item = format!("--bucket {} --partition p1 --sort-key 1", node.bucket);
+    let history = repository.run(cli, &format!("history {item}"));
+    assert_eq!(
+        history["versions"][0]["values"],
+        plan["buckets"][0]["listed"][1]["restored"]
+    );
+    assert_eq!(
+        restore("--partition p1 --sort-key 1 --mode exact --dry-run"),
+        [0, 1, 0]
+    );
     repository.refuses(
         cli,
         &format!("restore --bucket {} --yes", node.bucket),

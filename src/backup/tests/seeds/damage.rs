@@ -12,7 +12,7 @@ use crate::{
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use troupe_base::ids::{BucketId, PartitionKey};
+use troupe_base::ids::{BucketId, PartitionKey, SortKey};
 
 impl Scenario {
     /// Restores a bucket from a damaged backup, and then repairs the repository. The continuous
@@ -41,6 +41,13 @@ impl Scenario {
             partitions: match site.below(4) {
                 0 => PartitionFilter::One(partition),
                 1 => PartitionFilter::Prefix(partition),
+                2 if in_place.is_some() => {
+                    let keys = point.state.buckets[&id].items.keys().step_by(2);
+                    PartitionFilter::Items(
+                        partition,
+                        keys.map(|key| SortKey::new(&key.1).unwrap()).collect(),
+                    )
+                }
                 _ => PartitionFilter::All,
             },
             into: copy.parse().ok().filter(|_| in_place.is_none()),
@@ -181,11 +188,7 @@ fn check_items(
     [before, backed_up, after]: &[Items; 3],
 ) {
     for key in before.keys().chain(backed_up.keys()).chain(after.keys()) {
-        let is_chosen = match &options.partitions {
-            PartitionFilter::All => true,
-            PartitionFilter::One(partition) => key.0 == partition.as_str(),
-            PartitionFilter::Prefix(prefix) => key.0.starts_with(prefix.as_str()),
-        };
+        let is_chosen = super::state::is_selected(&options.partitions, key);
         let complete = match options.mode.unwrap() {
             _ if !is_chosen => before.get(key),
             RestoreMode::Missing => before.get(key).or(backed_up.get(key)),

@@ -1019,7 +1019,7 @@ impl Scenario {
         let buckets = report.buckets.iter().map(|bucket| {
             let listed = bucket.listed.iter().cloned();
             let listed: Vec<_> = listed
-                .map(|it| [it.partition_key, it.sort_key, it.action])
+                .map(|it| [it.item.partition_key, it.item.sort_key, it.item.action])
                 .collect();
             // A backup may or may not hold values that had expired before it.
             (

@@ -475,11 +475,7 @@ impl Restoration<'_> {
         items: &mut Items,
     ) -> (RestoreCounts, Vec<[String; 3]>, u64) {
         let mut keys: BTreeSet<_> = wanted.keys().chain(items.keys()).cloned().collect();
-        keys.retain(|(partition, _)| match &self.options.partitions {
-            PartitionFilter::All => true,
-            PartitionFilter::One(key) => partition == key.as_str(),
-            PartitionFilter::Prefix(key) => partition.starts_with(key.as_str()),
-        });
+        keys.retain(|key| is_selected(&self.options.partitions, key));
 
         let mut counts = RestoreCounts::default();
         let mut listed = Vec::new();
@@ -588,4 +584,18 @@ fn each_limit(
 /// `None` is never.
 fn earlier(first_ms: Option<u64>, second_ms: Option<u64>) -> Option<u64> {
     first_ms.into_iter().chain(second_ms).min()
+}
+
+pub(super) fn is_selected(
+    filter: &PartitionFilter,
+    (partition, sort_key): &(String, String),
+) -> bool {
+    match filter {
+        PartitionFilter::All => true,
+        PartitionFilter::One(key) => partition == key.as_str(),
+        PartitionFilter::Prefix(key) => partition.starts_with(key.as_str()),
+        PartitionFilter::Items(key, sort_keys) => {
+            partition == key.as_str() && sort_keys.iter().any(|it| it.as_str() == sort_key)
+        }
+    }
 }
