@@ -3,7 +3,7 @@
 # Installs the Python and JavaScript clients from their release packages. Then checks their types, the examples in their
 # documentation and examples/notes, and runs the behaviours of tests/vectors/behaviours.md against a cluster.
 clients() {
-    local suites=() version
+    local suites=() variants=() version
     version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)
     binaries
     python_module
@@ -18,7 +18,14 @@ clients() {
     javascript_client
     group_guide
     stop_node
+    [ "${1:-}" != variants ] || suites=("${variants[@]}")
     [ ${#suites[@]} -eq 0 ] || python3 tests/clients/python_js/cluster.py "$binaries/troupe" "${suites[@]}"
+}
+
+# Long CI: runs `clients`, but with the behaviours pipelined, over `fetch` and in Deno. Together with the other suites,
+# these overload a small machine so much that a healthy node fails the clients' probes.
+client_variants() {
+    clients variants
 }
 
 # Builds the native module of the Python client into client/python/src, once for all parts, and sets $python_module to its
@@ -48,14 +55,14 @@ python_client() {
     add_python_suites "$python"
 }
 
-# Adds the tests of the Python client to $suites.
+# Adds the tests of the Python client to $suites and $variants.
 add_python_suites() { # INTERPRETER
     local tests=client/python/tests
     suites+=(
         "$1 -m unittest discover $tests"
         "$1 $tests/"{behaviours,scripted}".py "{blocking,asyncio}
-        "TROUPE_TEST_PIPELINED=1 $1 $tests/behaviours.py asyncio"
     )
+    variants+=("TROUPE_TEST_PIPELINED=1 $1 $tests/behaviours.py asyncio")
 }
 
 # Part of `clients`: installs and checks the JavaScript client, runs its examples, and adds its tests to $suites.
@@ -75,6 +82,8 @@ javascript_client() {
         "node --test --test-reporter=dot $tests/*.test.js"
         "NODE_OPTIONS='--import ./$tests/with-fetch.js' node --test --test-reporter=dot $tests/*.test.js"
         "node $tests/behaviours.js"
+    )
+    variants+=(
         "node --import ./$tests/with-fetch.js $tests/behaviours.js"
         "TROUPE_TEST_PIPELINED=1 node $tests/behaviours.js"
     )
@@ -114,10 +123,8 @@ javascript_client() {
             -o -name '*.[jt]s' -exec deno fmt --check --config "$root/client/javascript/deno.json" {} +
         # These examples need `node:sqlite`, which Node.js 20 lacks.
         try_examples docs/how-to/queries.md mjs deno run --no-check --allow-env --allow-net --allow-read --allow-write
-        suites+=(
-            "deno test --no-check --allow-env --allow-net --allow-read --reporter=dot $tests/*.test.js"
-            "deno run --no-check --allow-env --allow-net --allow-read --allow-run $tests/behaviours.js"
-        )
+        suites+=("deno test --no-check --allow-env --allow-net --allow-read --reporter=dot $tests/*.test.js")
+        variants+=("deno run --no-check --allow-env --allow-net --allow-read --allow-run $tests/behaviours.js")
     else
         skip "the JavaScript client in Deno, and its formatting" "micromamba is missing or cannot install it"
     fi
