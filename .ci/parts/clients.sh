@@ -130,7 +130,7 @@ javascript_client() {
     fi
     if provide chromium && provide_python console; then
         # The simulation is CPU-bound and the next two checks mostly wait, so they run in parallel.
-        simulate_local_copies node_modules/troupe-k2v scenarios 1:60 2:60 3:60 6:60 >simulation.log 2>&1 &
+        simulate_local_copies node_modules/troupe-k2v scenarios 1:60 2:60 3:60 6:60 encrypted sample 3:30 >simulation.log 2>&1 &
         simulation=$!
         running+=("$simulation")
         notes_in_processes
@@ -226,7 +226,8 @@ notes_in_containers() {
 }
 
 # Long CI: runs the scenarios of tests/clients/python_js/local_copy and random runs from five new seeds, first on one
-# node and then on three. The simulation makes random runs from 100 seeds.
+# node and then on three. The simulation makes random runs from 100 seeds, and repeats the scenarios and 24 seeds with
+# encryption.
 local_copies() {
     if ! provide chromium nodejs || ! provide_python console; then
         skip "LocalCopy under random faults" "Chromium, Node.js or Playwright cannot be installed here"
@@ -236,6 +237,9 @@ local_copies() {
     python_module
     draw_seed TROUPE_TEST_SEED
     simulate_local_copies client/javascript $(seq "$TROUPE_TEST_SEED" $((TROUPE_TEST_SEED + 99)))
+    local seeds
+    mapfile -t seeds < <(seq "$TROUPE_TEST_SEED" $((TROUPE_TEST_SEED + 23)))
+    simulate_local_copies client/javascript "${seeds[@]/#/dishonest:}" encrypted scenarios "${seeds[@]}" "${seeds[@]/#/prefix:}"
     if provide_current_node; then
         PATH=$shared/conda-nodejs/bin:$PATH TROUPE_TEST_STORE=sqlite simulate_local_copies client/javascript javascript \
             scenarios "$TROUPE_TEST_SEED" "prefix:$TROUPE_TEST_SEED"

@@ -19,8 +19,7 @@ PREFIX_MODULES = ("prefix_scenarios", "listing_scenarios", "index_scenarios", "m
 PREFIX_LANGUAGES: set[str] = {"javascript"}
 """The languages that implement what `PREFIX_MODULES` test. The trial `scenarios` skips the others."""
 ENCRYPTION_MODULES = ("encryption_scenarios", "dishonest_scenarios", "secrecy_scenarios")
-ENCRYPTION_LANGUAGES = {"javascript"}
-"""The languages that implement what `ENCRYPTION_MODULES` test. The trial `scenarios` skips the others."""
+"""The modules whose scenarios choose for themselves which devices encrypt."""
 REAL = "real"
 SIMULATED = "simulated"
 
@@ -94,22 +93,10 @@ def check() -> None:
 
 def may_encrypt(function: Callable) -> bool:
     """Returns whether a scenario can run on a store where all devices encrypt."""
-    return not function.__module__.endswith(ENCRYPTION_MODULES) and not hasattr(function, "plaintext_reason")
-
-
-def needs_plaintext(reason: str):
-    """Keeps a scenario from running on a store where all devices encrypt."""
-
-    def mark(function):
-        function.plaintext_reason = reason
-        return function
-
-    return mark
+    return not function.__module__.endswith(ENCRYPTION_MODULES)
 
 
 def _implemented(scenario: Scenario) -> Scenario:
-    if scenario.function.__module__.endswith(ENCRYPTION_MODULES):
-        return scenario._replace(casts=[cast for cast in scenario.casts if {*cast} <= ENCRYPTION_LANGUAGES])
     if not scenario.function.__module__.endswith(PREFIX_MODULES):
         return scenario
     return scenario._replace(casts=[cast for cast in scenario.casts if {*cast} <= PREFIX_LANGUAGES])

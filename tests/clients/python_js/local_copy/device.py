@@ -328,7 +328,8 @@ class Application:
 
     def openFeed(self, name, bucket, prefix, include):
         source = self.connect(name, bucket).prefix(prefix)
-        self.feed = ChangeFeed.open(source, self.folder / "feed", include=ending_with(include))
+        file = self.folder / "feed"
+        self.feed = ChangeFeed.open(source, file, include=ending_with(include), encryption=self.key_ring)
 
     def feedRead(self, limit):
         self.feed.local_copy.sync()

@@ -6,7 +6,7 @@ import time
 from ..catalogue import for_each_kind
 from ..devices import Device
 from ..store import WAIT_SECONDS_MAX, User
-from .audit import is_batch, is_receipt_read, keys_in, receipt_in
+from .audit import is_batch, is_for_ring, is_receipt_read, keys_in, receipt_in
 from .network import Exchange
 
 ATTEMPTS_OF_A_READ = 5
@@ -47,7 +47,8 @@ def the_sender_counts_an_edit_once_through_any_three_failures(user: User, kind) 
         device.link.release()
         assert device.call("entries") == user.items() == {"count": [str(expected + 1000 * script.overtakings)]}
         # A browser probes the node with HEAD after an outage.
-        check_writes([each for each in device.link.exchanges if "watch" not in each.query and each.method != "HEAD"])
+        requests = [each for each in device.link.exchanges if "watch" not in each.query and each.method != "HEAD"]
+        check_writes([each for each in requests if not is_for_ring(each)])
 
 
 class WriteScript:
