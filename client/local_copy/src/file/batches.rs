@@ -261,7 +261,7 @@ impl PartitionStep<'_, '_> {
         let last_since = last_shared_edit.saturating_add(1);
         for key in self.unsent_keys()? {
             self.modify(&key, |record| {
-                record.is_inherited = record.since <= last_since
+                record.is_inherited = record.since <= last_since;
             })?;
         }
         Ok(())

@@ -4,6 +4,7 @@
 //! lacks an index's function cannot leave that index wrong. The log has only the last change of each item, and only as
 //! long as a consumer has not seen it.
 
+use bytes::Bytes;
 use rusqlite::params;
 
 use super::rows::{Rows, Snapshot, Viewpoint};
@@ -70,7 +71,7 @@ impl<'a> Snapshot<'a> {
         let mut changes = Vec::new();
         self.visit_changes(after.max(acknowledged), limit, |sequence, rows, key| {
             let item = rows.item(key, viewpoint)?;
-            let bytes = item.values.iter().map(|value| value.len()).sum();
+            let bytes = item.values.iter().map(Bytes::len).sum();
             changes.push(QueuedChange { sequence, item });
             Ok(bytes)
         })?;

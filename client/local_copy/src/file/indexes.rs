@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use rusqlite::params;
 
 use super::connection::damaged;
@@ -65,7 +66,7 @@ impl Snapshot<'_> {
         let mut add = |rows: &Rows<'_>, key: &str| {
             // Expired values are indexed too, and hidden by queries, because the device's clock may be wrong.
             let item = rows.item(key, Viewpoint::timeless(self.header))?;
-            let bytes = item.values.iter().map(|value| value.len()).sum::<usize>();
+            let bytes = item.values.iter().map(Bytes::len).sum::<usize>();
             items.push((rows.id, key.to_owned(), item));
             Ok(bytes)
         };

@@ -10,14 +10,16 @@ use super::groups;
 use super::rows::{Rows, item_key_in};
 use super::step::{Cause, PartitionStep, Step};
 use crate::rules::record::{Departure, Editing, Record};
-use crate::rules::value::latest;
+use crate::rules::value::{Value, latest, union};
 use crate::{Error, ItemKey, Result, code};
 
-/// Moves the visible values of the item `from` to `to`, whose values they replace. Returns the two new records.
+/// Moves the visible values of the item `from` to `to`, and returns the two new records. The moved values replace those
+/// of the target, except for `kept`.
 pub(crate) fn move_item(
     step: &mut Step<'_>,
     from: &ItemKey,
     to: &ItemKey,
+    kept: &[Value],
     instance: &str,
     editing: Editing,
 ) -> Result<[Record; 2]> {
@@ -37,6 +39,7 @@ pub(crate) fn move_item(
         return Ok([source.clone(), source]);
     }
     let expires = latest(source.expiries_of(&values));
+    let values = union(&[&values, kept]);
 
     // Siblings need several batches, so their deletion cannot be in the same batch.
     let is_atomic = from.partition_key == to.partition_key && values.len() == 1;
@@ -49,7 +52,15 @@ pub(crate) fn move_item(
         let old = step.record(&to.sort_key)?;
         let mut new = old.edited(&values, expires, &step.next_edit(instance), editing);
         new.group = new.group.max(group);
-        step.store(&old, new, Cause::Written(instance))
+        step.store(
+            &old,
+            new,
+            if kept.is_empty() {
+                Cause::Written(instance)
+            } else {
+                Cause::Other
+            },
+        )
     })?;
     let departure = if target.is_unsent() && !is_atomic {
         Departure::Waiting
@@ -134,7 +145,7 @@ impl PartitionStep<'_, '_> {
     /// Lets the deletion of the moved item `key` be sent.
     pub(super) fn release(&mut self, key: &str) -> Result<()> {
         self.modify(key, |record| {
-            record.departure = record.departure.and(Some(Departure::Ready))
+            record.departure = record.departure.and(Some(Departure::Ready));
         })
         .map(drop)
     }

@@ -5,17 +5,15 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use super::OpenCopy;
 use crate::engine::CallbackFailure;
 use crate::file::indexes::{Backlog, Entries};
-use crate::rules::value::{Value, Values, latest, values_of};
+use crate::rules::record::MergeFunction;
+use crate::rules::value::{Value, latest, values_of};
 use crate::{Base, CallbackError, Conflict, Include, Index, Item, ItemKey, KeepBoth};
 
 impl OpenCopy {
     /// Adapts the merge function, if there is one, to the values of the item `key`.
-    pub(crate) fn merger<'a>(
-        &'a self,
-        key: &'a ItemKey,
-    ) -> Option<impl Fn(Option<&[Value]>, &[Value], &[Value]) -> Option<Values> + 'a> {
+    pub(crate) fn merger<'a>(&'a self, key: &'a ItemKey) -> Option<Box<MergeFunction<'a>>> {
         let merge = self.options.merge.as_ref()?;
-        Some(
+        Some(Box::new(
             move |base: Option<&[Value]>, local: &[Value], remote: &[Value]| {
                 let conflict = Conflict {
                     key,
@@ -34,7 +32,7 @@ impl OpenCopy {
                 };
                 self.call(|| merge(&conflict), consequence).map(values_of)
             },
-        )
+        ))
     }
 
     pub(crate) fn is_included(&self, include: &Include, partition_key: &str) -> bool {
@@ -75,7 +73,7 @@ impl OpenCopy {
                 self.instruct(|control| {
                     control
                         .callback_failures
-                        .push(CallbackFailure { consequence, error })
+                        .push(CallbackFailure { consequence, error });
                 });
             }
         }

@@ -12,7 +12,7 @@ use crate::file::step::{Cause, PartitionStep, Step};
 use crate::file::{groups, moves};
 use crate::rules::receipt::RECEIPT_PREFIX;
 use crate::rules::record::{Editing, Read, Record, Revision};
-use crate::rules::value::{Values, values_of};
+use crate::rules::value::{Values, values_of, without};
 use crate::{Basis, Edit, Error, Item, ItemKey, Result};
 
 /// An edit on its way into the file.
@@ -129,7 +129,8 @@ impl Handle {
         Ok(())
     }
 
-    /// Moves an item with its siblings and its expiry to another key, and replaces any values there.
+    /// Moves an item with its siblings and its expiry to another key. It replaces the values there that the
+    /// application has seen, as [`edit`](Self::edit) does by default, and becomes a sibling of any others.
     ///
     /// The server deletes the source only after it has accepted the target. If another device has edited the source in
     /// the meantime, that edit survives there. Fails with the code `NoSuchKey` if the source does not exist.
@@ -139,11 +140,29 @@ impl Handle {
             copy.check_editable(&key.partition_key, &key.sort_key)?;
         }
         let wall = copy.host.wall_time();
+        let target_read = copy.seen.lock().last_read(&to.partition_key, &to.sort_key);
 
         let written = copy.write(|step| {
             let editing = copy.editing(&step.header, wall);
-            let records = moves::move_item(step, from, to, &copy.disk.instance, editing)?;
-            Ok(records.map(|record| read_after(&record, &step.header, wall)))
+            let instance = &copy.disk.instance;
+            let target = step
+                .snapshot()
+                .rows(&to.partition_key)?
+                .record(&to.sort_key)?;
+            let unseen =
+                target_read.map_or_default(|read| target.unseen(&read, editing.now, instance));
+
+            let [source, mut target] =
+                moves::move_item(step, from, to, &unseen, instance, editing)?;
+            if unseen.is_empty() {
+                return Ok([source, target].map(|record| read_after(&record, &step.header, wall)));
+            }
+            // The application has still not seen these values, so its next edit must not replace them either.
+            target.local = without(&target.local, &unseen);
+            Ok([
+                read_after(&source, &step.header, wall),
+                target.read(editing.now, Revision::just_before(target.changed_at)),
+            ])
         })?;
         let mut seen = copy.seen.lock();
         for (key, read) in [from, to].into_iter().zip(written) {
@@ -226,12 +245,7 @@ impl OpenCopy {
 
     fn merge_edit(&self, edit: &Pending, record: &Record, now: f64) -> Option<Record> {
         let merge = self.merger(&edit.key);
-        record.merged_edit(
-            edit.read.as_ref()?,
-            &edit.values,
-            now,
-            merge.as_ref().map(|merge| merge as _),
-        )
+        record.merged_edit(edit.read.as_ref()?, &edit.values, now, merge.as_deref())
     }
 
     /// Stores all `edits`, unless some of them have not been merged with the present values of their items.

@@ -18,7 +18,7 @@ use crate::file::leadership::Candidacy;
 use crate::file::refusals;
 use crate::file::rows::Snapshot;
 use crate::file::state::Rank;
-use crate::file::step::Step;
+use crate::file::step::{PartitionStep, Step};
 use crate::rules::seen::Seen;
 use crate::{Error, Include, Options, Result, Scope, Status, code};
 
@@ -244,7 +244,7 @@ impl Handle {
                 return Err(Error::invalid(problem));
             }
             step.header.store_changes += 1;
-            step.each_partition(|step| step.forget_store())
+            step.each_partition(|step: &mut PartitionStep<'_, '_>| step.forget_store())
         })
     }
 

@@ -9,8 +9,11 @@ use crate::{code, limits};
 pub(crate) const ABSENT: &str = "absent";
 
 /// A three-way merge. It takes the base (`None` if unknown), the local and the remote values, and may fail.
-pub(crate) type MergeValues<'a> =
-    &'a dyn Fn(Option<&[Value]>, &[Value], &[Value]) -> Option<Values>;
+pub(crate) type MergeFunction<'a> =
+    dyn Fn(Option<&[Value]>, &[Value], &[Value]) -> Option<Values> + 'a;
+
+/// A borrowed [`MergeFunction`].
+pub(crate) type MergeValues<'a> = &'a MergeFunction<'a>;
 
 /// The stored state of one item: its local values, its merge base, and its sync flags.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -400,6 +403,14 @@ impl Record {
             // The revision of a forgotten read may be too old, and must not make the instance's own write look unseen.
             None => Revision::at(self.changed_at) > read.revision && self.written_by != instance,
         }
+    }
+
+    /// Returns the visible values that have arrived since `read`. That is all of them if its values are forgotten.
+    pub(crate) fn unseen(&self, read: &Read, now: f64, instance: &str) -> Values {
+        if !self.has_changed_since(read, now, instance) {
+            return Vec::new();
+        }
+        without(&self.shown(now), read.values.as_deref().unwrap_or_default())
     }
 
     /// Returns the outcome of an edit from `read` to `values`, when the item has changed since that read.

@@ -147,7 +147,7 @@ impl Term {
             match remote::transact(&self.runtime, ring.partition_key(), body).await {
                 Ok(response) => update.respond(200, &response.body)?,
                 Err(error) if error.kind == ErrorKind::PreconditionFailed => {
-                    update.respond(412, &[])?
+                    update.respond(412, &[])?;
                 }
                 Err(error) => return Err(error),
             }

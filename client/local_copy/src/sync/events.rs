@@ -181,7 +181,7 @@ impl Parser {
                 b"event" => value.clone_into(&mut self.name),
                 b"data" => self.data.extend(value.iter().chain(b"\n")),
                 b"id" => {
-                    self.id = (!value.is_empty()).then(|| String::from_utf8_lossy(value).into())
+                    self.id = (!value.is_empty()).then(|| String::from_utf8_lossy(value).into());
                 }
                 _ if line.is_empty() => {
                     if let Some(kind) = self.end_event()? {

@@ -21,6 +21,7 @@ use crate::engine::tasks::{beside, race};
 use crate::file::batches::ReceiptRead;
 use crate::file::disk::Followed;
 use crate::file::history::Replaced;
+use crate::file::rows::Rows;
 use crate::file::state::{NO_VERSION, PartitionState};
 use crate::file::step::{Cause, PartitionStep};
 use crate::rules::agenda::Moment;
@@ -84,7 +85,8 @@ impl Arrival {
             is_needed.set(true);
             None
         };
-        Some(self.merged(has_merge.then_some(&probe as _))).filter(|_| !is_needed.get())
+        let record = self.merged(has_merge.then_some(&probe as _));
+        (!is_needed.get()).then_some(record)
     }
 }
 
@@ -407,7 +409,7 @@ impl<'a> Receiver<'a> {
 
     /// Returns the version of the newest checkpoint that the server still has, by a binary search.
     async fn find_intact_version(&self) -> Result<i64> {
-        let checkpoints = self.partition.read(|rows| rows.checkpoints())?;
+        let checkpoints = self.partition.read(|rows: &Rows<'_>| rows.checkpoints())?;
         let mut candidates = checkpoints.as_slice();
         let mut intact = NO_VERSION;
         while let (earlier, [middle, later @ ..]) = candidates.split_at(candidates.len() / 2) {
@@ -611,7 +613,7 @@ impl<'a> Receiver<'a> {
         if is_merged || self.term.copy.options.merge.is_none() {
             return Ok(Vec::new());
         }
-        self.partition.read(|rows| rows.unmerged_keys())
+        self.partition.read(|rows: &Rows<'_>| rows.unmerged_keys())
     }
 
     async fn merge_backlog(&self) -> Result<()> {
@@ -718,7 +720,7 @@ impl<'a> Receiver<'a> {
             let partition_key = self.session.key().to_owned();
             let merge = move |arrival: Arrival| {
                 let key = ItemKey::new(&partition_key, &arrival.old.key);
-                let new = arrival.merged(copy.merger(&key).as_ref().map(|merge| merge as _));
+                let new = arrival.merged(copy.merger(&key).as_deref());
                 (arrival, new)
             };
             self.session.flags().is_merging = true;

@@ -172,7 +172,7 @@ impl<'a> Sender<'a> {
                 }
             }
             Err(error) if error.kind == ErrorKind::PreconditionFailed => {
-                self.record_contention(&batch, error.failed)?
+                self.record_contention(&batch, error.failed)?;
             }
             Err(error) => {
                 let Some(refusal) = refusal_in(&error) else {
