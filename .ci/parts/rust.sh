@@ -114,6 +114,7 @@ rust_client() {
     behaviours=$!
     running+=("$behaviours")
     cargo test --workspace --test rust_client -- --include-ignored "${skips[@]}"
+    cargo test --workspace --test driver
     wait "$behaviours" || { cat "$scratch/behaviours.log"; false; }
 }
 

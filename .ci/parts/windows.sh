@@ -11,8 +11,9 @@ windows() {
 check_for_windows() {
     local target=x86_64-pc-windows-msvc
     provide_cross_toolchain "the check of k2v-cli for Windows" || return 0
-    # The C code of ring needs Microsoft's headers, so its build script is replaced.
-    with_cross_toolchain cargo check --ignore-rust-version --locked --keep-going --package k2v-cli --target "$target" \
+    # The C code of ring needs Microsoft's headers, so its build script is replaced. SQLite is not compiled either.
+    with_cross_toolchain env LIBSQLITE3_SYS_USE_PKG_CONFIG=1 \
+        cargo check --ignore-rust-version --locked --keep-going --package k2v-cli --target "$target" \
         --config "target.$target.ring_core_0_17_14_.rustc-cfg=[]" 2>&1 | tee "$scratch/output"
     ! grep -q '^warning: .* generated [0-9]* warning' "$scratch/output" || fail "the build for Windows has the warnings above"
 }

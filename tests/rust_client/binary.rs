@@ -210,10 +210,16 @@ fn built() -> PathBuf {
         .expect("a program is in a folder");
     let binary = directory.join("k2v-cli");
     let client = Path::new(env!("CARGO_MANIFEST_DIR")).join("client");
-    let newest = ["rust/src", "cli/src", "copy/src", "shell_word/src"]
-        .iter()
-        .map(|folder| newest_below(&client.join(folder)))
-        .max();
+    let newest = [
+        "rust/src",
+        "cli/src",
+        "copy/src",
+        "local_copy/src",
+        "shell_word/src",
+    ]
+    .iter()
+    .map(|folder| newest_below(&client.join(folder)))
+    .max();
     if fs::metadata(&binary)
         .and_then(|found| found.modified())
         .is_ok_and(|built| Some(built) >= newest)

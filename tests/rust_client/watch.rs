@@ -225,3 +225,61 @@ fn a_failed_command_runs_again_with_the_newest_state_of_its_item() {
         [state("a", "old"), state("b", "new")].into()
     );
 }
+
+#[test]
+fn a_feed_reports_each_change_until_its_command_has_succeeded_and_then_never_again() {
+    let node = Node::dev();
+    let address = node.addr.to_string();
+    let directory = Home::new();
+    let binary = Binary::at(&node, "feed").inside(directory.path());
+    let feed = [
+        "watch",
+        "u/",
+        "--feed",
+        "feed.db",
+        "--exclude",
+        "/thumbnails",
+    ];
+    let once = |more: &[&str]| binary.run_args(&[&feed[..], &["--once"], more].concat());
+    let changes = || {
+        let ran = once(&[]);
+        assert_eq!(ran.code, 0, "{ran:?}");
+        let lines = ran.json_lines().into_iter();
+        BTreeSet::from_iter(
+            lines.map(|line| format!("{} {} {}", line["pk"], line["sk"], line["v"])),
+        )
+    };
+    for item in [
+        "u/ann a",
+        "u/ann b",
+        "u/bob c",
+        "u/ann/thumbnails d",
+        "v/eve e",
+    ] {
+        binary.ok(&format!("set {item} x"));
+    }
+    assert_eq!(once(&["--exec", "exit 3"]).code, 1);
+    assert_eq!(changes().len(), 3);
+    assert_eq!(changes().len(), 0);
+
+    let home = node.stop();
+    let mut command = dev_command(troupe(), &home, &address);
+    command.stdout(Stdio::null());
+    let mut again = Process::start(command, &home.path().join("again.log"));
+    again.wait_for(|| binary.run("get u/ann a").code == 0);
+    binary.ok("set u/ann a y");
+    binary.ok("rm u/bob c");
+    let expected = [r#""u/ann" "a" ["eQ=="]"#, r#""u/bob" "c" [null]"#];
+    assert_eq!(changes(), expected.map(String::from).into());
+
+    // The command fails once, and the running feed tries it again.
+    let fails_once = "if [ -e tried ]; then cat; else touch tried; false; fi";
+    let mut running = binary.start(&[&feed[..], &["--exec", fails_once]].concat());
+    binary.ok("set u/new f x");
+    let mut lines = BufReader::new(running.child.stdout.take().unwrap()).lines();
+    assert!(lines.next().unwrap().unwrap().contains(r#""pk":"u/new""#));
+
+    assert_eq!(binary.run("watch v/ --feed feed.db --once").code, 2);
+    let wrong_secret = binary.with("AWS_SECRET_ACCESS_KEY", "wrong");
+    assert_eq!(wrong_secret.run("watch u/ --feed other.db").code, 5);
+}

@@ -159,7 +159,7 @@ const EXAMPLES: [(&str, [&str; 2]); 42] = [
     (
         "watch",
         [
-            "k2v-cli watch carts --prefix a",
+            "k2v-cli watch u/ --feed feed.db --exclude /thumbnails --once",
             "k2v-cli watch carts --exec 'echo \"$K2V_SORT_KEY\" changed'",
         ],
     ),

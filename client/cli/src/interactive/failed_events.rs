@@ -15,6 +15,12 @@ const PAUSE_MAX: Duration = Duration::from_mins(1);
 /// succeeded. This bounds the memory and the rate of attempts.
 const EVENTS_MAX: usize = 100;
 
+/// Returns the pause after a failure that follows `earlier_failures` failures for the same event.
+pub(super) fn pause_after(earlier_failures: u32) -> Duration {
+    let pause = PAUSE_MIN.saturating_mul(2_u32.saturating_pow(earlier_failures));
+    pause.min(PAUSE_MAX)
+}
+
 /// The newest event of each item whose command has not succeeded yet.
 #[derive(Default)]
 pub(super) struct FailedEvents {
@@ -31,8 +37,7 @@ impl FailedEvents {
     /// Records that the command for `event` has failed at `now`, after `earlier_failures` failed
     /// attempts. Returns the pause before the next attempt.
     pub(super) fn add(&mut self, event: Event, earlier_failures: u32, now: Instant) -> Duration {
-        let pause = PAUSE_MIN.saturating_mul(2_u32.saturating_pow(earlier_failures));
-        let pause = pause.min(PAUSE_MAX);
+        let pause = pause_after(earlier_failures);
         let waiting = Waiting {
             failures: earlier_failures.saturating_add(1),
             due: now + pause,

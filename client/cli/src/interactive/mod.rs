@@ -20,6 +20,7 @@ pub(crate) mod watch;
 pub(crate) mod write;
 
 mod failed_events;
+mod feed;
 #[cfg(unix)]
 mod supervisor;
 mod value_source;

@@ -1,6 +1,7 @@
 //! `watch`: prints the current content of a partition, and then every change.
 
 use super::failed_events::FailedEvents;
+use super::feed::FeedOptions;
 use crate::failure::{Failure, Sentence};
 use crate::filter::Span;
 use crate::output::{Cell, Column, Format, Line, Out, Row, Table, key, style};
@@ -30,7 +31,7 @@ use tokio::time::Instant;
 /// for example in a restore.
 #[derive(Debug, Args)]
 pub(crate) struct Watch {
-    /// The partition key
+    /// The partition key, or with --feed the prefix of the partition keys
     pk: String,
     #[command(flatten)]
     span: Span,
@@ -47,6 +48,8 @@ pub(crate) struct Watch {
     /// Print a JSON line {"event":"seen","marker":…} after each group of changes, for --since
     #[arg(short, long, conflicts_with = "exec")]
     markers: bool,
+    #[command(flatten)]
+    feed: FeedOptions,
 }
 
 const COLUMNS: &[Column] = &[
@@ -62,6 +65,13 @@ const WIDTHS_MIN: [usize; 3] = ["snapshot".len(), 20, "1000.0 KiB".len()];
 
 impl Watch {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
+        if let Some(file) = &self.feed.feed {
+            return self
+                .feed
+                .run(file, &self.pk, self.exec.as_deref(), session)
+                .await;
+        }
+
         let format = self.format(&session.out)?;
         let mut table = Table::new(COLUMNS).at_least(&WIDTHS_MIN);
         let bucket = session.bucket()?;
@@ -216,6 +226,13 @@ pub(super) struct Event {
 }
 
 impl Event {
+    pub(super) fn change(line: Line) -> Self {
+        Self {
+            event: "change",
+            line,
+        }
+    }
+
     fn cells(&self) -> Vec<Cell> {
         let style = if self.event == "change" {
             style::GOOD
