@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tokio::task::{JoinHandle, spawn_blocking};
 use troupe_local_copy::{
-    self as local, ChangeFeed, Error, IndexEntry, ItemKey, KeyPart, LocalCopy, Options,
+    self as local, ChangeFeed, Error, IndexEntry, ItemKey, KeyPart, KeyRing, LocalCopy, Options,
     QueuedChange, Range, Result, Scope, Sharing, code,
 };
 
@@ -38,6 +38,7 @@ pub(crate) struct Application {
     /// Each local copy with the task that notes its changes, by the key of its scope.
     copies: BTreeMap<String, (LocalCopy, Option<JoinHandle<()>>)>,
     observer: Arc<Observer>,
+    key_ring: Option<KeyRing>,
     forms: Forms,
     last_error: Option<Error>,
     last_entry: Option<IndexEntry>,
@@ -56,6 +57,7 @@ impl Application {
             background: true,
             copies: BTreeMap::new(),
             observer: Arc::default(),
+            key_ring: None,
             forms: Forms::default(),
             last_error: None,
             last_entry: None,
@@ -82,6 +84,10 @@ impl Application {
                 self.opened = arguments.clone();
                 self.bucket = Some(self.connect(arguments));
                 self.partition_key = text(&arguments[2]).into();
+                let secret = arguments[5]["secret"].as_str();
+                self.key_ring = secret
+                    .map(|secret| self.ring(&arguments[5]["ring"], secret))
+                    .transpose()?;
                 // The other local copies stay open, as they do in Python.
                 std::mem::forget(self.copies.remove(self.scope().key()));
                 self.open()?;
@@ -104,6 +110,9 @@ impl Application {
             "move" => self
                 .copy()
                 .move_item(&self.item_key(first), &self.item_key(&arguments[1]))?,
+            "suspend" => self.runtime.block_on(self.copy().suspend()),
+            "resume" => self.copy().resume(),
+            "networkChanged" => self.copy().network_changed(),
             "holdMerges" => self.observer.state().holds_merges = true,
             "releaseMerges" => self.observer.release_merges(seconds(first)),
             "openFeed" => {
@@ -199,6 +208,20 @@ impl Application {
                 );
                 json!(self.runtime.block_on(removal)?)
             }
+            "newSecret" => json!(KeyRing::new_secret()),
+            "createRing" => {
+                let secret = KeyRing::new_secret();
+                self.runtime.block_on(self.ring(first, &secret)?.create())?;
+                json!(secret)
+            }
+            "openRing" => {
+                let ring = self.ring(first, text(&arguments[1]))?;
+                self.runtime.block_on(ring.refresh())?;
+                json!(ring.secret())
+            }
+            "ring" => self
+                .runtime
+                .block_on(self.call_ring(text(first), &arguments[1]))?,
             "partitions" => json!(self.copy().partitions()?),
             "everything" => {
                 let copy = self.copy();
@@ -242,6 +265,23 @@ impl Application {
             .build()
             .unwrap()
             .bucket(text(&arguments[1]["bucket"]))
+    }
+
+    fn ring(&self, prefix: &Value, secret: &str) -> Result<KeyRing> {
+        KeyRing::new(self.bucket.as_ref().unwrap(), text(prefix), secret, None)
+    }
+
+    async fn call_ring(&self, method: &str, argument: &Value) -> Result<Value> {
+        let ring = self.key_ring.as_ref().unwrap();
+        Ok(match method {
+            "name" => json!(ring.name(text(argument)).await?),
+            "rotate" => json!(ring.rotate().await?),
+            "changeSecret" => json!(ring.change_secret(text(argument)).await?),
+            "invite" => json!(ring.invite(text(argument)).await?),
+            "remove" => json!(ring.remove(text(argument)).await?),
+            "members" => json!(ring.members().await?),
+            _ => panic!("a key ring has no call {method}"),
+        })
     }
 
     fn scope(&self) -> Scope {
@@ -297,6 +337,9 @@ impl Application {
             sharing: Sharing::Processes,
             ..Options::default()
         };
+        if let Some(ring) = &self.key_ring {
+            options = options.encryption(ring);
+        }
         for (name, version) in given["indexes"].as_object().into_iter().flatten() {
             let observer = Arc::clone(&self.observer);
             let name = name.clone();

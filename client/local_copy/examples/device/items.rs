@@ -54,6 +54,7 @@ impl Forms {
             },
             "delete" => items.delete(key)?,
             "revert" => items.revert(key)?,
+            "discardUnreadable" => items.discard_unreadable(key)?,
             "read" => {
                 let item = items.get(key)?;
                 result = json!(texts(&item));

@@ -36,6 +36,11 @@ impl KeyRing {
         })
     }
 
+    /// Returns the recovery code or the invitation that opens the ring.
+    pub fn secret(&self) -> String {
+        self.keys.secret()
+    }
+
     /// Stores a new ring on the server. Fails with `KeyRingExists` if the prefix has a ring with
     /// another secret.
     pub async fn create(&self) -> Result<()> {
