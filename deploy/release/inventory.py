@@ -77,6 +77,8 @@ def c_libraries(crates):
     crate = {crate["name"]: crate for crate in crates}
     header = next(Path(crate["lmdb-master-sys"]["manifest_path"]).parent.rglob("lmdb.h")).read_text()
     yield "LMDB", ".".join(re.findall(r"#define MDB_VERSION_(?:MAJOR|MINOR|PATCH)\s+(\d+)", header)), "OLDAP-2.8"
+    header = (Path(crate["libsqlite3-sys"]["manifest_path"]).parent / "sqlite3/sqlite3.h").read_text()
+    yield "SQLite", re.search(r'#define SQLITE_VERSION\s+"(.+)"', header)[1], "blessing"
     yield "jemalloc", crate["tikv-jemalloc-sys"]["version"].split("+")[1], "BSD-2-Clause"
     yield "Zstandard", crate["zstd-sys"]["version"].split("+zstd.")[1], "BSD-3-Clause OR GPL-2.0-only"
 
