@@ -3,7 +3,7 @@
 use crate::binary::Binary;
 use troupe_harness::{Home, Node};
 
-const COMMANDS: [&str; 37] = [
+const COMMANDS: [&str; 38] = [
     "set",
     "set-many",
     "get-many",
