@@ -16,13 +16,15 @@ import { HELD_BACK } from './step.js'
  */
 export function prepare(step, records) {
   const writes = records.map((record) => record.nextWrite())
-  for (const record of records) step.store(record, record.with({ isSent: true, maybeSent: [] }))
+  for (const record of records.filter(({ maybeSent }) => maybeSent.length)) {
+    step.store(record, record.with({ maybeSent: [] }))
+  }
 
   const { state } = step
   const { receiptEtag, position } = state
   step.forgetTag()
   state.batches++
-  state.batch = { id: randomName().slice(0, 16), receiptEtag }
+  state.batch = { id: randomName().slice(0, 16), receiptEtag, keys: keysOf(records) }
   position.beforeBatch = position.cursor
   step.saveWrites(state.batch, writes)
   return writes
@@ -101,7 +103,8 @@ export async function endByReceipt(step, batch, receipt, stamp, now) {
   }
 
   if (etagOf(receipt) === batch.receiptEtag) {
-    step.state.doubtful.push({ ...batch, doubtfulUntil: now.getTime() + BATCH_LIFE_MS })
+    const { id, receiptEtag } = batch
+    step.state.doubtful.push({ id, receiptEtag, doubtfulUntil: now.getTime() + BATCH_LIFE_MS })
     step.saveWrites(batch, writes)
   }
   return writes

@@ -35,8 +35,11 @@ export class Database {
    * Returns the sort keys of up to `limit` unsent items, starting with the item that has been
    * unsent longest. If `size` is `'small'` or `'large'`, returns only items of that size class.
    */
-  oldestUnsent(limit, size) {
-    return this.#lookUp(size ?? 'unsent', '', limit)
+  async oldestUnsent(limit, size) {
+    if (size !== 'small') return await this.#lookUp(size ?? 'unsent', '', limit)
+    const large = new Set(await this.#lookUp('large', ''))
+    const keys = await this.#lookUp('unsent', '', limit + large.size)
+    return keys.filter((key) => !large.has(key)).slice(0, limit)
   }
 
   /** Returns up to `limit` sort keys of a group's `'groupWrites'` or `'groupDeletions'`. */

@@ -204,7 +204,7 @@ class Directory {
   #visit(key) {
     const partition = new Partition(this.#session.caller, key)
     /** @type {Visit} */
-    const visit = new Visit(this.#disk, partition, this.#candidates, (failure) => {
+    const visit = new Visit(this.#session, partition, this.#candidates, (failure) => {
       this.#report(failure && { ...failure, asked: visit.asked })
     })
     this.#visits.set(key, visit)

@@ -12,7 +12,7 @@ import { Database } from './database.js'
 import { KeyRange } from './key-range.js'
 import { STEP_MAX, STEP_WAIT_MAX_MS } from './limits.js'
 import { Layout } from './rows.js'
-import { decodeState, newHeader } from './state.js'
+import { copyOf, decodeState, newHeader } from './state.js'
 import { closedError } from './stores/store.js'
 
 /**
@@ -203,10 +203,17 @@ export class Disk {
    */
   write(work, durability = 'strict') {
     return this.#exclusively(async (isStolen) => {
-      for (;;) {
-        const header = await this.#readHeader()
+      // Usually no other tab has committed, so the first attempt does not read the header.
+      for (let header = copyOf(this.state);; header = await this.#readHeader()) {
+        const { revision } = header
         const commit = new Commit(this, header, await this.#textsAt(header))
-        const result = await work(commit)
+        let result
+        try {
+          result = await work(commit)
+        } catch (error) {
+          if ((await this.#readHeader()).revision === revision) throw error
+          continue
+        }
         const changes = await commit.finish()
 
         // Notify other tabs before the commit, because this tab may be closed during it. They wait

@@ -18,6 +18,7 @@ import { ABSENT, without } from './record.js'
 /**
  * @typedef {import('./step.js').Step} Step
  * @typedef {import('./database.js').Database} Database
+ * @typedef {import('./state.js').State} State
  *
  * @typedef {object} StoredRecord The fields of a `Record` that this module reads.
  * @property {string} key
@@ -55,12 +56,12 @@ import { ABSENT, without } from './record.js'
  * although this device had replaced them.
  *
  * @param {Database} database
- * @param {Recovery} recovery
+ * @param {{ recovery: Recovery, replacements: number }} state
  * @returns {Promise<(key: string, item: { values: string[], etag: string }) => string[]>}
  */
-export async function loadReplaced(database, { common }) {
+export async function loadReplaced(database, { recovery: { common }, replacements: count }) {
   /** @type {Replacement[]} */
-  const replacements = await database.historyUnder('replaced/')
+  const replacements = count ? await database.historyUnder('replaced/') : []
   const etags = new Set(replacements.map(({ etag }) => etag))
   // A restore changes all ETags, so values are compared too, but only those from the last common
   // checkpoint. A later value may have been written anew, as when another device counts up from the
@@ -108,7 +109,7 @@ export async function takeCheckpoint(step) {
   if (state.batch || state.checkpointed === state.versions) return
 
   const now = Date.now() / 1000
-  const kept = [...(await checkpoints(step.database)), { version: state.versions, time: now }]
+  const kept = [...(await checkpoints(step)), { version: state.versions, time: now }]
   step.setHistory(`checkpoint/${state.versions}`, eventIdOf(state.position))
   state.checkpointed = state.versions
 
@@ -128,11 +129,11 @@ export async function takeCheckpoint(step) {
  * Returns the version of the newest checkpoint that the server still has, or -1, by a binary
  * search. `resetFor` returns the reset with which a watch from an event id begins, if any.
  *
- * @param {Database} database
+ * @param {{ database: Database, state: State }} disk
  * @param {(eventId: string) => Promise<{ isForeign: boolean } | undefined>} resetFor
  */
-export async function findIntactVersion(database, resetFor) {
-  let candidates = await checkpoints(database)
+export async function findIntactVersion({ database, state }, resetFor) {
+  let candidates = await checkpoints({ database, state })
   let intact = -1
   while (candidates.length) {
     const middle = Math.floor(candidates.length / 2)
@@ -157,7 +158,7 @@ export async function findIntactVersion(database, resetFor) {
  */
 export async function beginRecovery(step, intact, isLoss) {
   const { state } = step
-  const taken = await checkpoints(step.database)
+  const taken = await checkpoints(step)
   // If the server has lost even the first checkpoint, that checkpoint is still the closest to the
   // server's state.
   const kept = taken.filter(({ version }, at) => version <= intact || at === 0)
@@ -211,10 +212,11 @@ export function forgetStore(step) {
 }
 
 /**
- * @param {Database} database
+ * @param {{ database: Database, state: State }} source
  * @returns {Promise<Checkpoint[]>}
  */
-async function checkpoints(database) {
+async function checkpoints({ database, state }) {
+  if (state.checkpointed < 0) return []
   return (await database.history('checkpoints')) ?? []
 }
 

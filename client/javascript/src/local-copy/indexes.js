@@ -126,14 +126,9 @@ export class Indexes {
   async #whenComplete(name, read) {
     for (;;) {
       this.#disk.closed.throwIfAborted()
-      const { store } = this.#disk
-      const [header, unindexed, result] = await Promise.all([
-        store.header(),
-        store.findKeys(KeyRange.under(this.#prefixOf(LOOKUP.unindexed, name)), 1),
-        read(),
-      ])
+      const [header, result] = await Promise.all([this.#disk.store.header(), read()])
       const index = this.#ownIn(header).find((index) => index.name === name)
-      if (index && index.scanAfter === undefined && !unindexed.length) return result
+      if (index && index.scanAfter === undefined && !index.hasGaps) return result
       await this.update()
     }
   }
@@ -164,8 +159,9 @@ export class Indexes {
     }
     this.#isRegistered = true
 
-    // A full device cannot commit, so look for work before beginning a step.
-    while (await this.#findWork(await disk.refresh())) {
+    while (
+      this.#ownIn(disk.state).some((index) => index.hasGaps || index.scanAfter !== undefined)
+    ) {
       await disk.write((commit) => this.#derive(commit), 'relaxed')
       if (this.#isSuspended) return
     }
@@ -187,29 +183,29 @@ export class Indexes {
   }
 
   /**
-   * Returns the next rows that lack entries of this tab's `indexes`, or undefined if there are none.
+   * Returns the next rows that lack entries of this tab's `indexes`, or undefined if all indexes are
+   * complete.
    *
    * @param {Header} header
    */
-  async #findWork(header, limit = 1) {
+  async #findWork(header) {
     const { store } = this.#disk
     const own = this.#ownIn(header)
     const { scanAfter } = own.find((index) => index.scanAfter !== undefined) ?? {}
     if (scanAfter !== undefined) {
-      const rows = await store.list('items', KeyRange.of().beyond(scanAfter), limit)
+      const rows = await store.list('items', KeyRange.of().beyond(scanAfter), STEP_MAX.items)
       return { indexes: own.filter((index) => index.scanAfter === scanAfter), rows, isScan: true }
     }
 
-    for (const index of own) {
-      const rows = await store.find(KeyRange.under(prefixOf(LOOKUP.unindexed, index)), limit)
-      if (rows.length) return { indexes: [index], rows, isScan: false }
-    }
-    return undefined
+    const index = own.find(({ hasGaps }) => hasGaps)
+    if (!index) return undefined
+    const rows = await store.find(KeyRange.under(prefixOf(LOOKUP.unindexed, index)), STEP_MAX.items)
+    return { indexes: [index], rows, isScan: false }
   }
 
   /** @param {Commit} commit */
   async #derive(commit) {
-    const work = await this.#findWork(commit.state, STEP_MAX.items)
+    const work = await this.#findWork(commit.state)
     if (!work) return
 
     const { layout } = this.#disk
@@ -226,7 +222,10 @@ export class Indexes {
       commit.put(partitionKey, record.with({ indexEntries }))
       lastKey = layout.keyOf(partitionKey, record.key)
     }
-    if (work.isScan) { for (const index of work.indexes) index.scanAfter = lastKey }
+    for (const index of work.indexes) {
+      if (work.isScan) index.scanAfter = lastKey
+      else index.hasGaps = work.rows.length === STEP_MAX.items
+    }
   }
 }
 
@@ -248,7 +247,8 @@ export function definitionsOf(indexes = {}) {
 }
 
 /**
- * Returns the lookups of a record for `indexes`, which are taken from the header.
+ * Returns the lookups of a record for `indexes`, which are taken from a commit's header. Sets
+ * `hasGaps` of each index whose function this tab lacks.
  *
  * @param {Definitions} definitions
  * @param {Header['indexes']} indexes
@@ -260,7 +260,10 @@ export function derive(definitions, indexes, partitionKey, { key: sortKey, local
   if (!local.length) return []
   return indexes.flatMap((index) => {
     const keysOf = functionOf(definitions, index)
-    if (!keysOf) return [prefixOf(LOOKUP.unindexed, index)]
+    if (!keysOf) {
+      index.hasGaps = true
+      return [prefixOf(LOOKUP.unindexed, index)]
+    }
 
     const prefix = prefixOf(LOOKUP.indexed, index)
     const entries = new Set()

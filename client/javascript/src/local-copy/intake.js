@@ -14,7 +14,8 @@ import { Merges } from './merges.js'
 import { advance, newPosition, see } from './position.js'
 import { accountFor, receiptOf } from './receipt.js'
 import { RECEIPTS } from '../receipts.js'
-import { ABSENT, etagOf, remoteItemOf, same } from './record.js'
+import { ABSENT, etagOf, remoteItemOf, same, withSent } from './record.js'
+import { isPending } from './state.js'
 import { unreadableKeys } from './step.js'
 
 export class Intake {
@@ -68,7 +69,7 @@ export class Intake {
     while (this.#disk.state.forgettingAfter !== undefined) {
       await this.#write(async (step) => {
         const rest = KeyRange.of().after(step.state.forgettingAfter)
-        const records = await step.database.page(rest, STEP_MAX.items)
+        const records = withSent(await step.database.page(rest, STEP_MAX.items), step.state)
         for (const record of records) {
           if (history.mayHaveLostBase(step.state, record)) step.store(record, record.withoutBase())
         }
@@ -77,7 +78,7 @@ export class Intake {
     }
 
     const { state, database } = this.#disk
-    if (state.recovery) this.#replacedAmong = await history.loadReplaced(database, state.recovery)
+    if (state.recovery) this.#replacedAmong = await history.loadReplaced(database, state)
   }
 
   async #reset(reset) {
@@ -90,7 +91,8 @@ export class Intake {
       await history.beginRecovery(step, intact, reset.reason === 'lost')
       state.position = newPosition(reset.cursor)
       state.progress = { received: 0, total: undefined }
-      state.forgettingAfter = ''
+      // A new partition has no bases to forget.
+      state.forgettingAfter = state.versions || isPending(state) ? '' : undefined
       state.receiptEtag = ABSENT
       if (state.batch) state.batch.hasSkipped = true
     })
@@ -203,7 +205,8 @@ export class Intake {
 
   async #hasConflicts(items) {
     if (!this.#disk.state.unsent) return false
-    return (await this.#disk.database.records([...items.keys()])).some((record) =>
+    const records = await this.#disk.database.records([...items.keys()])
+    return withSent(records, this.#disk.state).some((record) =>
       record.edits.length && !record.isSent && !same(record.base, items.get(record.key).values)
     )
   }

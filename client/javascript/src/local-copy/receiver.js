@@ -144,7 +144,7 @@ export class Receiver {
     // A change feed takes the server's side after a loss, as if its cursor had only expired.
     if (disk.options.isFeed) return disk.state.versions
     const resetFor = (eventId) => this.#network.resetFor(partition.key, eventId, signal)
-    return findIntactVersion(disk.database, resetFor)
+    return findIntactVersion(disk, resetFor)
   }
 
   /**

@@ -53,7 +53,7 @@ export class Record {
   /** Whether `forgotten` is empty because the server has lost the item's deletion. */
   hasLostDeletion = false
 
-  /** Whether the item is part of the batch in flight. */
+  /** Whether the item is part of the batch in flight. A row may lack this: see `withSent`. */
   isSent = false
   /**
    * Whether the unsent edit was in a batch that got no response. A server that lost writes may have
@@ -582,6 +582,16 @@ export function remoteItemOf(item) {
     etag: etagOf(item),
     tokens: values.length > 1 ? values.map(tokenOf) : [],
   }
+}
+
+/**
+ * Sets `isSent` of the stored `records` that belong to the batch in flight. Preparing a batch does not
+ * rewrite its items just for that.
+ */
+export function withSent(records, { batch }) {
+  if (!batch?.keys || !records.length) return records
+  const keys = new Set(batch.keys)
+  return records.map((record) => (keys.has(record.key) ? record.with({ isSent: true }) : record))
 }
 
 export function valuesOf(value) {

@@ -14,9 +14,8 @@ import { byteString } from './key-range.js'
 import { Record, same } from './record.js'
 
 export const LOOKUP = {
-  /** An unsent item: SPACE and `since`. It is also either `small` or `large`. */
+  /** An unsent item: SPACE and `since`. A large one also has the same under `large`. */
   unsent: 'u',
-  small: 's',
   large: 'l',
   /** An item whose server's version still needs merging: SPACE. */
   unmerged: 'm',
@@ -104,7 +103,7 @@ export class Layout {
 
     if (since) {
       yield inPartition(LOOKUP.unsent) + encodePart(since)
-      yield inPartition(record.isLarge ? LOOKUP.large : LOOKUP.small) + encodePart(since)
+      if (record.isLarge) yield inPartition(LOOKUP.large) + encodePart(since)
     }
     if (group) {
       yield inPartition(local.length ? LOOKUP.groupWrites : LOOKUP.groupDeletions) +

@@ -30,12 +30,15 @@ export class Session {
   #id = randomName()
   #over = new AbortController()
   #publish
+  #parent
 
   /**
    * Creates a sync session, which ends when the signal `term` is aborted. `publish` broadcasts the
-   * sync status to all tabs.
+   * sync status to all tabs. In a copy of a prefix, the session of a partition has the directory's
+   * session as its `parent`, and may write for as long as that session may.
    */
-  constructor(partition, disk, bestRank, term, publish) {
+  constructor(partition, disk, bestRank, term, publish, parent) {
+    this.#parent = parent
     this.partition = partition
     this.caller = callerOf(partition)
     this.disk = disk
@@ -55,6 +58,7 @@ export class Session {
    * fences off the previous session, whose frozen tab may resume at any point.
    */
   async begin() {
+    if (this.#parent && !this.disk.state.blocked.size) return
     const claim = (step) => {
       this.signal.throwIfAborted()
       step.state.leader = this.#id
@@ -83,7 +87,9 @@ export class Session {
     // An ended session must not touch the store, which may be suspended.
     this.signal.throwIfAborted()
     return await this.disk.write((step) => {
-      if (step.state.leader !== this.#id) this.end()
+      const { leader } = this.#parent ? step.commit.state : step.state
+      const owner = this.#parent ?? this
+      if (leader !== owner.#id) owner.end()
       this.signal.throwIfAborted()
       return work(step)
     }, durability)

@@ -16,8 +16,9 @@ import { ABSENT } from './record.js'
  *   copy is encrypted.
  * @property {number} unsent The sum over all partitions.
  * @property {string[]} pending The keys of the partitions for which `isPending` is true.
- * @property {{ name: string, version: number, scanAfter?: string }[]} indexes While an index is
- *   rebuilt, the rows after the key `scanAfter` remain to be visited.
+ * @property {{ name: string, version: number, scanAfter?: string, hasGaps?: boolean }[]} indexes
+ *   While an index is rebuilt, the rows after the key `scanAfter` remain to be visited. `hasGaps`
+ *   is set while rows may be marked as unindexed.
  * @property {number} clockOffsetMs How far the server's clock was ahead of this device's clock when
  *   a partition last caught up.
  * @property {{ received: number }} [progress] Is set until a prefix has first caught up.
@@ -47,6 +48,15 @@ export function newHeader(revision) {
     answered: 0,
     answeredRank: 0,
   }
+}
+
+/**
+ * Returns a header that can be modified. Its `writers` belong to the store, which never modifies them.
+ *
+ * @returns {Header}
+ */
+export function copyOf({ writers, ...header }) {
+  return { ...JSON.parse(JSON.stringify(header)), writers }
 }
 
 /** @returns {State} */
@@ -93,7 +103,8 @@ export function newState(partitionKey) {
     receiptNumber: 0,
     batches: 0,
     /**
-     * The batch in flight, if any: its `id`, and the `receiptEtag` at the time it was prepared.
+     * The batch in flight, if any: its `id`, the `receiptEtag` at the time it was prepared, and the
+     * sort `keys` of its items.
      * `hasSkipped` is set once the receiver has skipped an event because of this batch.
      */
     batch: undefined,

@@ -3,7 +3,7 @@
 
 import { derive } from './indexes.js'
 import { RECEIPT_MAX } from './limits.js'
-import { same, sizeOf } from './record.js'
+import { same, sizeOf, withSent } from './record.js'
 
 export const HELD_BACK = {
   name: 'Conflict',
@@ -85,7 +85,8 @@ export class Step {
 
   async records(keys) {
     const unread = keys.filter((key) => !this.#records.has(key))
-    for (const record of await this.database.records(unread)) this.#records.set(record.key, record)
+    const stored = withSent(await this.database.records(unread), this.state)
+    for (const record of stored) this.#records.set(record.key, record)
     return keys.map((key) => this.#records.get(key))
   }
 

@@ -48,7 +48,9 @@ export class Syncer {
    * `publish` updates fields of the sync status that the leader broadcasts.
    */
   run(term, publish) {
-    const begin = () => new Session(this.#partition, this.#disk, this.bestRank, term, publish)
+    const parent = this.#visit?.parent
+    const begin = () =>
+      new Session(this.#partition, this.#disk, this.bestRank, term, publish, parent)
     return runSessions(term, begin, (session) => this.#serve(session))
   }
 

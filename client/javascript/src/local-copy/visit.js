@@ -38,13 +38,15 @@ export class Visit {
   #lingers = 0
 
   /**
-   * @param {import('./disk.js').Disk} disk
+   * @param {import('./session.js').Session} parent The directory's session.
    * @param {import('../partition.js').Partition} partition
    * @param {Map<string, Candidate>} candidates The directory's candidates, by partition key.
    * @param {(failure?: { error: object, rank: number }) => void} onReport Gets a failure if waiting
    *   calls of `sync` must fail.
    */
-  constructor(disk, partition, candidates, onReport) {
+  constructor(parent, partition, candidates, onReport) {
+    const { disk } = parent
+    this.parent = parent
     this.#disk = new PartitionDisk(disk, partition.key)
     this.#candidates = candidates
     this.asked = disk.state.asked

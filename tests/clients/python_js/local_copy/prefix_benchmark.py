@@ -24,7 +24,7 @@ from .store import ProxyLink, Store, User
 PARTITION_RECORDS = 250
 TAGS = 20
 PAGES = 300
-EDITS = 5000
+EDITS = 1000
 
 
 def cpu_seconds(profile: Path) -> float:

@@ -55,6 +55,8 @@ function upgradeState(headers, partitions, partitionKey) {
     // The first libraries that wrote version 1 had another name for `contended`.
     const defaults = { contended: overtaken, receiptNumber: fields.batches }
     const state = { ...newState(partitionKey), ...defaults, ...fields }
+    // Version 1 did not count bases, and a count of 0 would say that no item has ever had one.
+    state.versions ||= 1
     partitions.put(encodeState(state), '')
 
     const pending = isPending(state) ? [partitionKey] : []
