@@ -57,6 +57,13 @@ class Device:
         options = [self.options] if self.options else []
         return self.call("open", issuer, bucket, self.user.partition.key, merge, signed_in, *options, tab=tab)
 
+    def open_feed(self, include: list[str] | None = None) -> None:
+        """Restarts the device as a backend that has only a change feed of the user's prefix."""
+        self.restart()
+        self.call("close")
+        bucket = {"bucket": BUCKET, "endpoints": self.link.endpoints}
+        assert self.call("openFeed", self.name, bucket, self.user.prefix, include) is None
+
     def call_in(self, partition: Partition, name: str, *arguments, tab: int = -1):
         """Makes a call in one partition of a local copy of a prefix."""
         self.run(self.tabs[tab], "use", (partition.key,))
@@ -73,7 +80,7 @@ class Device:
         result = self.call("sync", WAIT_SECONDS_MAX)
         status = self.call("status")
         assert result == ("Unsent" if status["refused"] else True), f"{self.name} syncs with {result}: {status}"
-        return self.call("everything" if "prefix" in self.options else "entries")
+        return self.call("everything" if "prefix" in self.options and self.user.albums else "entries")
 
     def copy_to(self, other: "Device") -> "Device":
         """Replaces the disk of `other` with this device's, as moving to a new phone does. Returns `other`, offline."""

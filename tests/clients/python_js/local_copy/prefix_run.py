@@ -6,7 +6,7 @@ partitions they hold, and partitions are emptied. With odd seeds the server is a
 After each step, an index must equal a scan of its device's items. Without rollbacks, a record that has reached the
 server must stay there at every step until somebody removes it, or its mover overwrites its source. At the end, each
 device must have exactly the server's items of the partitions that it includes, and the server must have every record
-that nobody has removed.
+that nobody has removed. A backend that applies a change feed, and is killed at times, must end with the same items.
 """
 
 import random
@@ -18,6 +18,7 @@ from troupe_k2v import K2VError, Partition
 
 from .devices import Device
 from .index_scenarios import check_query
+from .move_scenarios import LONG_KEY
 from .store import User, wait_until
 
 ALBUMS = [f"{number}/{year}" for number in range(4) for year in (2025, 2026)]
@@ -26,6 +27,8 @@ FAULT_ODDS = 0.1
 WEIGHTS = {
     "replace": 16,
     "move": 24,
+    "move_in_vain": 5,
+    "read_feed": 6,
     "insert": 6,
     "insert_briefly": 3,
     "empty_album": 2,
@@ -53,11 +56,14 @@ def keys_of(value: str) -> list[list[str]]:
 class PrefixRun:
     """The methods that `WEIGHTS` names are its steps."""
 
-    def __init__(self, user: User, rng: random.Random, has_rollbacks: bool) -> None:
+    def __init__(self, user: User, rng: random.Random, has_rollbacks: bool, backend: Device) -> None:
         self.user = user
         self.rng = rng
         self.has_rollbacks = has_rollbacks
         self.albums = [user.album(name) for name in ALBUMS]
+        self.backend = backend
+        self.fed: dict[tuple[str, str], list[str]] = {}
+        """The items as the backend knows them from its change feed."""
         self.words = 0
         self.added: set[str] = set()
         self.removed: set[str] = set()
@@ -102,6 +108,42 @@ class PrefixRun:
         assert device.call("move", source, [album.key, key]) in (None, "NoSuchKey")
         device.link.set_up(was_up)
         self.moves += 1
+
+    def move_in_vain(self, device: Device) -> None:
+        """The server rejects the target of a move. The user then cancels the move, or chooses another key."""
+        taken = [[pk, sk] for pk, items in device.call("everything").items() for sk in items]
+        if not taken:
+            return
+        source, album = self.rng.choice(taken), self.rng.choice(self.albums)
+        self.moved_from[device, *source].update(
+            device.call_in(self.user.albums[source[0]], "read", source[1], "source")
+        )
+        if device.call("move", source, [album.key, LONG_KEY]) == "NoSuchKey":
+            return
+        self.rng.choice([self.hurry, self.kill, self.come_up])(device)
+        if self.rng.random() < 0.5:
+            assert device.call_in(album, "revert", LONG_KEY) is None
+        else:
+            assert device.call("move", [album.key, LONG_KEY], [album.key, f"moved{self.moves}"]) is None
+        self.moves += 1
+
+    def read_feed(self, _: Device) -> None:
+        """The backend may be killed before it has applied the changes, or before it has acknowledged them."""
+        changes = self.backend.call("feedRead", self.rng.randint(1, 10))
+        steps = self.rng.choice([0, 1, 2, 2, 2])
+        if steps > 0:
+            self.fed |= {(pk, sk): values for pk, sk, values in changes}
+        if steps > 1:
+            self.backend.call("feedAck")
+        else:
+            self.backend.open_feed()
+
+    def check_feed(self, everything: dict) -> None:
+        while changes := self.backend.call("feedRead", 100):
+            self.fed |= {(pk, sk): values for pk, sk, values in changes}
+            self.backend.call("feedAck")
+        expected = {(pk, sk): values for pk, items in everything.items() for sk, values in items.items()}
+        assert {key: values for key, values in self.fed.items() if values} == expected
 
     def insert(self, _: Device) -> None:
         album, key = self.place()
@@ -216,18 +258,23 @@ class PrefixRun:
             wait_until("the rest is dropped", lambda device=device, held=expected: device.call("everything") == held)
             assert device.call("status")["unsent"] == 0
             check_query(device, "words", keys_of, expected, {})
+        self.check_feed(everything)
         return everything
 
 
 def play(user: User, first_kind, second_kind, seed: int, steps: int = 90) -> None:
     rng, storage_rng = random.Random(seed), random.Random(seed)
-    run = PrefixRun(user, rng, has_rollbacks=seed % 2 == 1)
+    backend = rng.choice([first_kind, second_kind])(limits={"write": False})
+    backend.open_feed()
+    run = PrefixRun(user, rng, seed % 2 == 1, backend)
+    # The records are no JSON objects, so this merge keeps both sides.
+    merge = "fields" if seed % 3 == 0 else None
     user.store.disagreement_odds = FAULT_ODDS
     devices = [
-        kind(prefix=user.prefix, merge=None, indexes={"words": 1}, newestFirst=rng.random() < 0.5)
+        kind(prefix=user.prefix, merge=merge, indexes={"words": 1}, newestFirst=rng.random() < 0.5)
         for kind in (first_kind, second_kind) * 2
     ]
-    for device in devices:
+    for device in (*devices, backend):
         device.link.random.seed(rng.random())
         device.link.odds = FAULT_ODDS
 

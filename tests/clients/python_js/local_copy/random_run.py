@@ -4,7 +4,8 @@ The values of three items are sets of words, and no word is added twice. One ite
 merged: each of its values is a single new word, and an edit removes all words that it has seen. Every third seed has no
 `merge` function, and treats all items in that way. Nodes are restarted and moved. With odd seeds they are also rolled
 back: to snapshots (seeds 1, 5, …), or in place and without their knowledge (seeds 3, 7, …). With seeds 2, 6,
-…, the data moves to a new cluster without a loss, and later the devices meet an unrelated cluster.
+…, the data moves to a new cluster without a loss, and later the devices meet an unrelated cluster. With seeds
+1, 6, …, the devices reach the partition through local copies of its prefix.
 
 Edits are also saved long after their reads or without any read, pairs of items are set together, and a device's file is
 copied to a second device, which is then used beside the first.
@@ -19,9 +20,11 @@ then be exact despite the rollbacks, and no removed word may return unless `merg
 """
 
 import random
+import re
 import time
 from collections import Counter
 from contextlib import suppress
+from functools import partial
 
 from troupe_k2v import K2VError
 
@@ -332,6 +335,8 @@ def play(user: User, python, javascript, seed: int, steps: int = 90) -> None:
     save = user.store.take_images if is_in_place else user.store.snapshot
     go_back = user.store.roll_back if is_in_place else user.store.restore
     merges = seed % 3 != 0
+    if seed % 5 == 1:
+        python, javascript = (partial(kind, prefix=user.prefix) for kind in (python, javascript))
     devices = [kind(merge="words" if merges else None) for kind in (python, javascript) * 2]
     is_settled, moves = seed % 8 in (3, 5), seed % 4 == 2
     random_run = RandomRun(user, devices, rng, merges, [python, javascript] * 2, is_exact=is_settled or not restores)
@@ -383,7 +388,9 @@ def play(user: User, python, javascript, seed: int, steps: int = 90) -> None:
         assert not back, f"removed words are back: {back}"
         assert count == [str(random_run.counted)], f"{random_run.counted} edits were counted as {count}"
     events = b"".join(device.link.events for device in devices)
-    assert restores or b'"lost"' not in events, "a device was told of a loss that did not happen"
+    # A reset of a tag watch, which names no partition, only announces a listing.
+    losses = [line for line in events.splitlines() if b'"lost"' in line and not re.search(rb'"pk": ?null', line)]
+    assert restores or not losses, "a device was told of a loss that did not happen"
     seen = {name: events.count(name.encode()) for name in ("event: prune", '"lost"', '"new"')}
     print(f"{len(random_run.added)} words, {len(random_run.removed)} removed, {random_run.counted} counted; {seen}")
 

@@ -3,7 +3,6 @@
 import time
 
 from ..catalogue import for_each_kind
-from ..devices import CREDENTIALS
 from ..move_scenarios import holders
 from ..prefix_scenarios import await_everything
 from ..store import User, wait_until
@@ -173,10 +172,7 @@ def a_copy_of_a_prefix_is_not_live_while_one_partition_lags(user: User, kind) ->
 @for_each_kind
 def a_change_feed_delivers_only_changes_across_restarts_and_a_long_absence(user: User, kind) -> None:
     def start() -> None:
-        backend.restart()
-        backend.call("close")
-        bucket = {"bucket": "bucket", "endpoints": backend.link.endpoints}
-        assert backend.call("openFeed", backend.name, bucket, user.prefix, ["photos"]) is None
+        backend.open_feed(["photos"])
 
     def read() -> list:
         return sorted(backend.call("feedRead", 1000))
@@ -186,8 +182,7 @@ def a_change_feed_delivers_only_changes_across_restarts_and_a_long_absence(user:
     photos.set("expires", "x", expires_at=unix_time() + 3600)
     emptied.set("1", "x")
     thumbnails.set("1", "x")
-    backend = kind()
-    CREDENTIALS[backend.name] = lambda: user.credentials(write=False)
+    backend = kind(limits={"write": False})
 
     # Changes are repeated until they are acknowledged.
     start()
@@ -230,8 +225,7 @@ def a_change_feed_follows_a_rollback_and_writes_nothing_back(user: User, kind) -
     album.set_many({"changed": "new", "deleted": None, "created": "new"})
     later.set("created", "new")
     backend = kind()
-    backend.call("close")
-    backend.call("openFeed", backend.name, {"bucket": "bucket", "endpoints": backend.link.endpoints}, user.prefix, None)
+    backend.open_feed()
     assert len(backend.call("feedRead", 10)) == 4
     backend.call("feedAck")
 
