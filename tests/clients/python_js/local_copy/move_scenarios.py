@@ -4,7 +4,7 @@ import itertools
 
 from .catalogue import for_each_kind
 from .devices import Device
-from .store import User, wait_until
+from .store import WAIT_SECONDS_MAX, User, wait_until
 
 LONG_KEY = "k" * 1025
 
@@ -134,6 +134,22 @@ def reusing_the_source_of_a_rejected_move_does_not_lose_its_record(user: User, k
 
     device.call("move", [target.key, LONG_KEY], [target.key, "1"])
     assert device.sync() == user.everything() == {source.key: {"1": ["tea"]}, target.key: {"1": ["cake"]}}
+
+
+@for_each_kind
+def a_move_keeps_a_value_that_arrived_at_its_target_after_the_read(user: User, kind) -> None:
+    source, target = user.album("source"), user.album("target")
+    source.set_many({"1": "cake", "2": "rice"})
+    target.set("seen", "old")
+    device = kind(prefix=user.prefix, merge=None)
+    device.sync()
+    assert device.call_in(target, "read", "free", "form") == []
+
+    target.set("free", "tea")
+    assert device.call("sync", WAIT_SECONDS_MAX) is True
+    device.call("move", [source.key, "1"], [target.key, "free"])
+    device.call("move", [source.key, "2"], [target.key, "seen"])
+    assert device.sync() == user.everything() == {target.key: {"free": ["cake", "tea"], "seen": ["rice"]}}
 
 
 @for_each_kind

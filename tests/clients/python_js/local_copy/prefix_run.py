@@ -96,35 +96,36 @@ class PrefixRun:
         source = self.rng.choice(taken)
         if [album.key, key] in taken or self.rng.random() < 0.3:
             key = f"moved{self.moves}"
-        # A record may arrive at the target just before the move, which then replaces that record.
-        was_up = device.link.is_up
-        device.link.set_up(False)
-        time.sleep(0.2)
         self.removed.update(device.call_in(album, "read", key, "target"))
         self.overwritten |= self.moved_from[device, album.key, key]
         self.moved_from[device, *source].update(
             device.call_in(self.user.albums[source[0]], "read", source[1], "source")
         )
+        time.sleep(self.rng.choice([0, 0.1]))
         assert device.call("move", source, [album.key, key]) in (None, "NoSuchKey")
-        device.link.set_up(was_up)
         self.moves += 1
 
     def move_in_vain(self, device: Device) -> None:
-        """The server rejects the target of a move. The user then cancels the move, or chooses another key."""
+        """The server rejects the target of a move. The user then reverts it, or moves the record again."""
         taken = [[pk, sk] for pk, items in device.call("everything").items() for sk in items]
         if not taken:
             return
         source, album = self.rng.choice(taken), self.rng.choice(self.albums)
-        self.moved_from[device, *source].update(
-            device.call_in(self.user.albums[source[0]], "read", source[1], "source")
-        )
+        [[is_unsent, values]] = device.call_in(self.user.albums[source[0]], "details", [source[1]])
+        words = {word for word, _ in values}
+        self.moved_from[device, *source] |= words
         if device.call("move", source, [album.key, LONG_KEY]) == "NoSuchKey":
             return
         self.rng.choice([self.hurry, self.kill, self.come_up])(device)
-        if self.rng.random() < 0.5:
+        choice = self.rng.choice(["revert", "move back", "move on"])
+        if choice == "revert":
+            # `revert` also discards the record's unsent edits from before the move.
+            self.removed |= words - (self.arrived - self.overwritten) if is_unsent else set()
             assert device.call_in(album, "revert", LONG_KEY) is None
         else:
-            assert device.call("move", [album.key, LONG_KEY], [album.key, f"moved{self.moves}"]) is None
+            target = source if choice == "move back" else [album.key, f"moved{self.moves}"]
+            self.removed |= {*device.call_in(self.user.albums[target[0]], "read", target[1], "target")} - words
+            assert device.call("move", [album.key, LONG_KEY], target) is None
         self.moves += 1
 
     def read_feed(self, _: Device) -> None:
