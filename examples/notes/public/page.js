@@ -1,15 +1,13 @@
 // The user interface around the notes: the notebooks, their guests, search, and the status line.
 // The page starts from the state saved in this browser, so only the first visit waits for the
 // network.
-//
-// One local copy holds all of the user's own notebooks, and another all encrypted notebooks. Each
-// notebook of another owner needs its own credentials, and therefore its own local copy.
 
 import { bucketFor, call, isSignedOut, Unreachable } from './backend.js'
-import { DELETE, KeyRing, LocalCopy } from './libraries.js'
-import { mergeNotes, Notebook } from './notebook.js'
+import { DELETE, LocalCopy } from './libraries.js'
+import { Notebook } from './notebook.js'
 import { codeKeyOf, showRecovery } from './recovery.js'
-import { indexes, search, tagsIn } from './search.js'
+import { search, tagsIn } from './search.js'
+import { encryptedTitlesIn, openShelf, retirePartitionCopies, shelves } from './shelves.js'
 
 /** The interval at which a visible page asks the backend for new notebooks and invitations. */
 const REFRESH_MS = 3_000
@@ -18,8 +16,6 @@ const REFRESH_MS = 3_000
  * delay.
  */
 const LARGE_NOTE_KB = 25
-/** The partitions that the page reads. A guest could create others under a notebook's prefix. */
-const PARTITIONS = /^(notebooks\/[^/]+\/[^/]+\/notes$|encrypted\/)/
 
 const element = (id) => document.getElementById(id)
 let user = localStorage.getItem('user')
@@ -30,8 +26,6 @@ let user = localStorage.getItem('user')
 let known = remembered()
 /** The titles of the encrypted notebooks, by their random ids. */
 let encryptedTitles = new Map()
-/** For each prefix, its local `copy` once that is open, `mayWrite` and `hasBeenLive`. */
-const shelves = new Map()
 /** The `Notebook` objects that have been shown, by name. */
 const opened = new Map()
 let searches = 0
@@ -79,7 +73,7 @@ function encryptedPrefix() {
   return `encrypted/${user}/`
 }
 
-/** Returns the partition with the titles of encrypted notebooks, because keys are not encrypted. */
+/** Returns the partition with the titles of the encrypted notebooks. */
 function titles() {
   return shelves.get(encryptedPrefix()).copy.partition(`${encryptedPrefix()}titles`)
 }
@@ -157,60 +151,22 @@ function openAll() {
     shelves.delete(prefix)
   }
   for (const name of opened.keys()) if (!shelfOf(name)) opened.delete(name)
-  for (const [prefix, how] of wanted) if (!shelves.has(prefix)) open(prefix, how).catch(complain)
+  for (const [prefix, shelf] of wanted) {
+    if (shelves.has(prefix)) continue
+    const onChange = (hasNewItems) => showChange(prefix, hasNewItems)
+    openShelf(user, prefix, shelf, onChange).then(openAll).catch(complain)
+  }
   showNotebooks()
 }
 
-function open(prefix, { access, mayWrite, code }) {
-  const shelf = { mayWrite }
-  shelves.set(prefix, shelf)
-  const kv = bucketFor(user, access)
-  shelf.opening = LocalCopy.open(kv.prefix(prefix), {
-    user,
-    indexes,
-    newestFirst: true,
-    include: (partitionKey) => PARTITIONS.test(partitionKey),
-    // Only a writer gets a merge function, because a local copy writes the merged value back.
-    merge: mayWrite ? mergeNotes : undefined,
-    ...code && { encryption: new KeyRing(kv, prefix, code) },
-  }).then(async (copy) => {
-    shelf.copy = copy
-    copy.addEventListener('change', ({ keys }) => {
-      shelf.hasBeenLive ||= copy.status.live
-      showStatus()
-      if (keys.length > 0) showMatches().catch(complain)
-      if (code && keys.length > 0) readTitles().catch(complain)
-    })
-    if (code) await readTitles()
-    openAll()
-    await showMatches()
-  })
-  return shelf.opening
-}
-
-/** Sends the edits in local copies of single notebooks, which release 0.1.0 made, and erases them. */
-async function retirePartitionCopies() {
-  const stored = (await LocalCopy.listAll({ user })).filter(({ isPrefix }) => !isPrefix)
-  await Promise.all(stored.map(async ({ partitionKey, unsent }) => {
-    const [, owner, title] = partitionKey.split('/')
-    const partition = bucketFor(user, { owner, title }).partition(partitionKey)
-    const copy = await LocalCopy.open(partition, { user, merge: mergeNotes })
-    if (unsent > 0) await copy.sync()
-    await copy.erase()
-  }))
+function showChange(prefix, hasNewItems) {
+  showStatus()
+  if (hasNewItems) showMatches().catch(complain)
+  if (hasNewItems && prefix === encryptedPrefix()) readTitles().catch(complain)
 }
 
 async function readTitles() {
-  // A note that was edited offline can outlast the deletion of its notebook's title.
-  const notes = `${encryptedPrefix()}notes/`
-  const partitionKeys = await shelves.get(encryptedPrefix()).copy.partitions()
-  const ids = partitionKeys.filter((key) => key.startsWith(notes)).map((key) =>
-    key.slice(notes.length)
-  )
-  const found = new Map(ids.map((id) => [id, 'Untitled']))
-  for (const [id, item] of await titles().entries()) found.set(id, item.texts()[0])
-
-  const sorted = [...found].sort(([, one], [, other]) => one.localeCompare(other))
+  const sorted = await encryptedTitlesIn(shelves.get(encryptedPrefix()).copy, encryptedPrefix())
   if (JSON.stringify(sorted) === JSON.stringify([...encryptedTitles])) return
   encryptedTitles = new Map(sorted)
   showNotebooks()
@@ -245,6 +201,7 @@ function showNotebooks() {
   element('delete').hidden = !isOwn || state === 'gone'
   element('new').hidden = !notebook || state !== 'member' || !mayWrite
   element('remove').hidden = !notebook || state !== 'gone'
+  element('remove').textContent = isOwn ? 'Delete what remains' : 'Remove from this device'
 
   // A note can move to the other notebooks of its local copy.
   const targets = [...all].filter(([other, it]) =>
@@ -543,7 +500,10 @@ element('delete').onclick = action(async () => {
 })
 
 element('remove').onclick = action(async () => {
-  if (mayDiscard(selected())) await remove(selected())
+  const name = selected()
+  const { isOwn, label } = notebooks().get(name)
+  const question = `Delete the remaining notes of “${label}” on all devices? This cannot be undone.`
+  if (isOwn ? confirm(question) : mayDiscard(name)) await remove(name)
 })
 
 element('forget').onclick = action(async () => {
@@ -579,4 +539,4 @@ navigator.serviceWorker?.register('offline.js').catch(console.warn)
 showTrash(false)
 openAll()
 keepRefreshing()
-if (user) retirePartitionCopies().catch(console.warn)
+if (user) retirePartitionCopies(user).catch(console.warn)

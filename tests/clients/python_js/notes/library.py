@@ -57,6 +57,7 @@ def use(devices: Devices, pictures: Path | None) -> None:
     a_note_without_yjs_is_edited_by_two_pages(laptop, phone)
     an_encrypted_notebook_opens_only_with_the_code(laptop, phone, photograph)
     an_edit_in_the_copy_of_an_earlier_page_is_sent(laptop, phone)
+    a_late_note_outlasts_the_deletion_of_its_notebook(laptop, phone)
     for page in (laptop, phone):
         page.context.close()
 
@@ -191,3 +192,19 @@ def an_edit_in_the_copy_of_an_earlier_page_is_sent(laptop: Page, phone: Page) ->
     phone.evaluate(EDIT_IN_AN_EARLIER_COPY)
     phone.reload()
     expect(text(laptop, 0)).to_have_value("Never sent")
+
+
+def a_late_note_outlasts_the_deletion_of_its_notebook(laptop: Page, phone: Page) -> None:
+    for page in (laptop, phone):
+        notebooks(page).select_option("an/Work")
+        expect(page.get_by_text("No notes yet")).to_be_visible()
+    phone.context.set_offline(True)
+    write(phone, "Late", "Still needed")
+    confirm(menu(laptop).get_by_text("Delete notebook"))
+    expect(notebooks(laptop).locator("option")).to_have_text(["Notes"])
+
+    phone.context.set_offline(False)
+    expect(status(phone)).to_contain_text("Deleted")
+    expect(text(phone, 0)).to_have_value("Still needed")
+    confirm(phone.get_by_role("button", name="Delete what remains"))
+    expect(notebooks(phone).locator("option")).to_have_text(["Notes"])
