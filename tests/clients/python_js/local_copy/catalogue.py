@@ -15,9 +15,6 @@ PAGE = HERE.parents[2] / "vectors/behaviours.md"
 HEADING = "\n## The behaviours of a local copy\n"
 
 LANGUAGES = {"python": "Python", "javascript": "JavaScript"}
-PREFIX_MODULES = ("prefix_scenarios", "listing_scenarios", "index_scenarios", "move_scenarios")
-PREFIX_LANGUAGES: set[str] = {"javascript"}
-"""The languages that implement what `PREFIX_MODULES` test. The trial `scenarios` skips the others."""
 ENCRYPTION_MODULES = ("encryption_scenarios", "dishonest_scenarios", "secrecy_scenarios")
 """The modules whose scenarios choose for themselves which devices encrypt."""
 REAL = "real"
@@ -68,7 +65,7 @@ def select(trial: str, world: str) -> list[Scenario]:
     if os.environ.get("TROUPE_TEST_STORE") == "sqlite":
         runnable = [scenario for scenario in runnable if not _needs_indexed_db(scenario.function)]
     if trial == "scenarios":
-        return [_implemented(scenario) for scenario in runnable]
+        return runnable
     if trial.endswith("_scenarios"):
         return [scenario for scenario in runnable if scenario.function.__module__.endswith(f".{trial}")]
     return [scenarios[name] for name in (SAMPLE if trial == "sample" else [trial])]
@@ -94,12 +91,6 @@ def check() -> None:
 def may_encrypt(function: Callable) -> bool:
     """Returns whether a scenario can run on a store where all devices encrypt."""
     return not function.__module__.endswith(ENCRYPTION_MODULES)
-
-
-def _implemented(scenario: Scenario) -> Scenario:
-    if not scenario.function.__module__.endswith(PREFIX_MODULES):
-        return scenario
-    return scenario._replace(casts=[cast for cast in scenario.casts if {*cast} <= PREFIX_LANGUAGES])
 
 
 def _needs_indexed_db(function: Callable) -> bool:
