@@ -19,6 +19,9 @@ const NONCE_BYTES = 12
 /** The number of bytes by which encryption lengthens a value. */
 export const OVERHEAD_BYTES = HEADER_BYTES + NONCE_BYTES + TAG_BYTES
 
+/** Each byte in hex. A table is faster than `hex`, and every received value needs its key id. */
+const HEX_BYTES = Array.from({ length: 256 }, (_, byte) => hex(Uint8Array.of(byte)))
+
 /** The key for the values of one partition. */
 export class Cipher {
   #header
@@ -83,5 +86,7 @@ export class Cipher {
  */
 export function keyIdOf(value) {
   if (value[0] !== VERSION || value.length < OVERHEAD_BYTES) return undefined
-  return hex(value.subarray(1, HEADER_BYTES))
+  let id = ''
+  for (let at = 1; at < HEADER_BYTES; at++) id += HEX_BYTES[value[at]]
+  return id
 }

@@ -8,8 +8,10 @@ import { update } from '../encryption/update.js'
 import { Denied, InvalidRequest } from '../errors.js'
 import { RECEIPTS } from '../receipts.js'
 import { within } from '../time.js'
+import { Item } from '../values.js'
 import { RANK } from './leadership.js'
 import { RING_BACKOFF_MS, RING_WAIT_MAX_MS } from './limits.js'
+import { etagOf } from './record.js'
 import { Session, summaryOf } from './session.js'
 import { hasUnreadable } from './step.js'
 
@@ -25,6 +27,9 @@ import { hasUnreadable } from './step.js'
  * @property {string} etag
  * @property {string[]} [unreadable] The values that cannot be decrypted. If it is set, all `values`
  *   are still encrypted.
+ *
+ * @typedef {Omit<RemoteItem, 'values'> & { key: string, bytes: Uint8Array<ArrayBuffer>[] }} Sealed
+ *   An item with its sort key and the bytes of its encrypted values.
  *
  * @typedef {object} Syncer What `Leadership` needs.
  * @property {number} bestRank
@@ -112,28 +117,44 @@ export class Encryption {
   }
 
   /**
-   * Decrypts `items`, by their sort keys. With a `signal`, first reads the ring if a value names an
-   * unknown key.
+   * Decrypts the items that a watch has reported, by their sort keys. An undefined item is a
+   * deletion. Reads the ring if a value names an unknown key.
    *
    * @param {string} partitionKey
-   * @param {Map<string, RemoteItem>} items
-   * @param {AbortSignal} [signal]
-   * @returns {Promise<Map<string, RemoteItem>>}
+   * @param {[string, any][]} items
+   * @param {AbortSignal} signal
    */
-  async opened(partitionKey, items, signal) {
-    const sealed = Array.from(items, ([key, item]) => ({ key, item, bytes: bytesOf(item) }))
-    const lacksKey = sealed.some(({ bytes }) => bytes.some((it) => this.#keys.lacksKeyOf(it)))
-    if (lacksKey && signal) {
+  async received(partitionKey, items, signal) {
+    const sealed = items.map(([key, item]) => ({
+      key,
+      bytes: item?.values ?? [],
+      expires: item?.expires ?? [],
+      tokens: item ? Item.valueTokensOf(item) : [],
+      etag: etagOf(item),
+    }))
+    const { keyCount } = this
+    const opened = await this.#opened(partitionKey, sealed)
+
+    const lacksKey = (/** @type {Sealed} */ { key, bytes }) =>
+      opened.get(key)?.unreadable && bytes.some((value) => this.#keys.lacksKeyOf(value))
+    if (sealed.some(lacksKey)) {
       // A ring that cannot be read must not hold up the other items. `#watchRing` tries again.
       await within(RING_WAIT_MAX_MS, signal, this.readRing.bind(this)).catch(() => {})
     }
+    return this.keyCount === keyCount ? opened : await this.#opened(partitionKey, sealed)
+  }
 
-    const opened = new Map(items)
-    await Promise.all(sealed.map(async ({ key, item, bytes }) => {
-      const plaintexts = bytes.map((value) => this.#keys.unseal(partitionKey, key, value))
-      opened.set(key, withPlaintexts(item, await Promise.all(plaintexts)))
-    }))
-    return opened
+  /**
+   * Tries again to decrypt the unreadable versions that `records` have.
+   *
+   * @param {string} partitionKey
+   * @param {{ key: string, unreadable?: RemoteItem }[]} records
+   */
+  retried(partitionKey, records) {
+    const sealed = records.flatMap(({ key, unreadable: item }) =>
+      item ? [{ ...item, key, bytes: item.values.map(fromBase64) }] : []
+    )
+    return this.#opened(partitionKey, sealed)
   }
 
   /**
@@ -196,6 +217,23 @@ export class Encryption {
     }
   }
 
+  /**
+   * @param {string} partitionKey
+   * @param {Sealed[]} items
+   * @returns {Promise<Map<string, RemoteItem>>}
+   */
+  async #opened(partitionKey, items) {
+    const plaintexts = await Promise.all(
+      items.flatMap(({ key, bytes }) =>
+        bytes.map((it) => this.#keys.unseal(partitionKey, key, it))
+      ),
+    )
+    let end = 0
+    return new Map(items.map((item) => {
+      return [item.key, withPlaintexts(item, plaintexts.slice(end, end += item.bytes.length))]
+    }))
+  }
+
   /** @param {import('./state.js').Header} header */
   #absorb({ keyRings = [] }) {
     return this.#keys.absorb(keyRings.map(fromBase64))
@@ -255,24 +293,23 @@ export function keylessSyncer(source, disk) {
   }
 }
 
-/** @param {RemoteItem} item */
-function bytesOf({ values }) {
-  return values.map(fromBase64)
-}
-
 /**
  * Returns the encrypted `item` with its `plaintexts`, or marks the item if any is missing. Of equal
  * siblings, keeps the sibling that expires last, with its token.
  *
- * @param {RemoteItem} item
+ * @param {Sealed} item
  * @param {(Uint8Array | undefined)[]} plaintexts
  * @returns {RemoteItem}
  */
 function withPlaintexts(item, plaintexts) {
-  const unreadable = item.values.filter((_, at) => !plaintexts[at])
-  if (unreadable.length) return { ...item, unreadable }
+  const { expires, etag, tokens } = item
+  if (plaintexts.includes(undefined)) {
+    const values = item.bytes.map(toBase64)
+    return { values, expires, etag, tokens, unreadable: values.filter((_, at) => !plaintexts[at]) }
+  }
+  if (plaintexts.length <= 1) return { values: plaintexts.map(toBase64), expires, etag, tokens: [] }
 
-  const endOf = (/** @type {number} */ at) => item.expires[at] ?? Infinity
+  const endOf = (/** @type {number} */ at) => expires[at] ?? Infinity
   const places = new Map()
   for (const [at, value] of plaintexts.map(toBase64).entries()) {
     if (!places.has(value) || endOf(at) > endOf(places.get(value))) places.set(value, at)
@@ -280,8 +317,8 @@ function withPlaintexts(item, plaintexts) {
   const values = [...places.keys()].sort()
   return {
     values,
-    expires: values.map((value) => item.expires[places.get(value)]),
-    etag: item.etag,
-    tokens: values.length > 1 ? values.map((value) => item.tokens[places.get(value)]) : [],
+    expires: values.map((value) => expires[places.get(value)]),
+    etag,
+    tokens: values.length > 1 ? values.map((value) => tokens[places.get(value)]) : [],
   }
 }

@@ -157,8 +157,7 @@ export class Intake {
     const keys = unreadableKeys(state)
     while (keys.length) {
       const records = await this.#disk.database.records(keys.splice(0, STEP_MAX.items))
-      const sealed = records.map(({ key, unreadable }) => [key, unreadable])
-      const items = await encryption.opened(partitionKey, new Map(sealed.filter(([, it]) => it)))
+      const items = await encryption.retried(partitionKey, records)
       if (await this.#hasConflicts(items)) await this.#checkForCopies()
       await this.#mergeAndStore(items)
     }
@@ -188,9 +187,9 @@ export class Intake {
     if (!items.size && !isAll) return
     const receipts = [...items].filter(([key]) => key.startsWith(RECEIPTS))
     const others = [...items].filter(([key]) => !key.startsWith(RECEIPTS))
-    const sent = new Map(others.map(([key, item]) => [key, remoteItemOf(item)]))
     const { options: { encryption }, partitionKey } = this.#disk
-    const remoteItems = await encryption?.opened(partitionKey, sent, this.#signal) ?? sent
+    const remoteItems = await encryption?.received(partitionKey, others, this.#signal) ??
+      new Map(others.map(([key, item]) => [key, remoteItemOf(item)]))
 
     if (await this.#hasConflicts(remoteItems)) await this.#checkForCopies()
     await this.#mergeAndStore(remoteItems, async (step, isLast) => {
