@@ -6,8 +6,8 @@
 //!   Rust's frames. After [`begin_exit`], those threads therefore run no more Python code on top of such frames.
 
 use std::cell::{Cell, RefCell};
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
@@ -23,7 +23,7 @@ const FORK_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How often the threads look at each other during a fork. They use no mutex, which the child might inherit locked.
 const FORK_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-static IS_FORKING: AtomicBool = AtomicBool::new(false);
+static FORKING_THREADS: AtomicUsize = AtomicUsize::new(0);
 static THREADS_IN_ENGINE: AtomicUsize = AtomicUsize::new(0);
 
 static EXITING_THREAD: OnceLock<ThreadId> = OnceLock::new();
@@ -100,7 +100,7 @@ pub(crate) fn begin_exit() -> Vec<u64> {
 /// Keeps other threads out of the engine until [`after_fork`]. Returns whether all threads have left the engine.
 #[pyfunction]
 pub(crate) fn before_fork(py: Python<'_>) -> bool {
-    IS_FORKING.store(true, SeqCst);
+    FORKING_THREADS.fetch_add(1, SeqCst);
     let began = Instant::now();
     py.detach(|| {
         while THREADS_IN_ENGINE.load(SeqCst) > 0 {
@@ -119,8 +119,10 @@ pub(crate) fn after_fork(is_child: bool) {
     if is_child {
         THREADS_IN_ENGINE.store(IS_IN_ENGINE.get().into(), SeqCst);
         threads_in_callbacks().clear();
+        FORKING_THREADS.store(0, SeqCst);
+    } else {
+        FORKING_THREADS.fetch_sub(1, SeqCst);
     }
-    IS_FORKING.store(false, SeqCst);
 }
 
 fn must_stop() -> bool {
@@ -151,7 +153,7 @@ impl Place {
         let was_in_engine = IS_IN_ENGINE.replace(is_in_engine);
         if is_in_engine && !was_in_engine {
             THREADS_IN_ENGINE.fetch_add(1, SeqCst);
-            while IS_FORKING.load(SeqCst) {
+            while FORKING_THREADS.load(SeqCst) > 0 {
                 THREADS_IN_ENGINE.fetch_sub(1, SeqCst);
                 thread::sleep(FORK_POLL_INTERVAL);
                 THREADS_IN_ENGINE.fetch_add(1, SeqCst);
