@@ -103,11 +103,32 @@ impl<'py> LocalItems<'py> {
         Ok(self.entry(item)?.1)
     }
 
-    /// Returns the item's sort key, and the item.
-    pub(crate) fn entry(
-        &mut self,
-        item: &Item,
-    ) -> PyResult<(Bound<'py, PyString>, Bound<'py, PyAny>)> {
+    /// Returns a list of pairs of a sort key and an item.
+    pub(crate) fn entries(&mut self, items: Vec<Item>) -> PyResult<Bound<'py, PyList>> {
+        static GC: PyOnceLock<Py<PyModule>> = PyOnceLock::new();
+
+        // Python 3.11 would search the growing list for garbage again and again. No other thread runs meanwhile, so
+        // none can notice that the collector is off.
+        let py = self.class.py();
+        let collector = GC
+            .get_or_try_init(py, || py.import("gc").map(Bound::unbind))?
+            .bind(py);
+        let was_enabled = collector
+            .call_method0(intern!(py, "isenabled"))?
+            .is_truthy()?;
+        collector.call_method0(intern!(py, "disable"))?;
+
+        let entries = PyList::empty(py);
+        let filled = items
+            .into_iter()
+            .try_for_each(|item| entries.append(self.entry(&item)?));
+        if was_enabled {
+            collector.call_method0(intern!(py, "enable"))?;
+        }
+        filled.map(|()| entries)
+    }
+
+    fn entry(&mut self, item: &Item) -> PyResult<(Bound<'py, PyString>, Bound<'py, PyAny>)> {
         let py = self.class.py();
         if self.partition_key != *item.partition_key {
             self.partition_key = PyString::new(py, &item.partition_key);

@@ -172,12 +172,7 @@ impl Handle {
         range: RangeFields<String>,
     ) -> PyResult<Bound<'py, PyList>> {
         let items = self.call(py, |copy| copy.entries(partition_key, &range_of(range)))?;
-        let mut objects = LocalItems::new(py)?;
-        let entries = PyList::empty(py);
-        for item in items {
-            entries.append(objects.entry(&item)?)?;
-        }
-        Ok(entries)
+        LocalItems::new(py)?.entries(items)
     }
 
     /// Returns the sort keys of a partition. That does not count as a read by the application.
