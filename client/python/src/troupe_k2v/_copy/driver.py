@@ -159,6 +159,7 @@ class CopyDriver(Driver):
     """
 
     def __init__(self, caller: Caller, settings: Settings, on_change: Callable[[ChangedKeys], object] | None) -> None:
+        # This raises if the native module is missing, before there is an event loop to close.
         open_file = native.open
         super().__init__(caller)
         self.path = settings.path
