@@ -89,7 +89,7 @@ def run(browser: Browser, folder: Path, trial, arguments: list, is_encrypted: bo
     }
     began = time.perf_counter()
     try:
-        clock.run(play)
+        _native.attached(lambda: clock.run(play))
     except BaseException:
         print(f"FAILED in the simulation at {clock.now:.3f} s: {name}", *user.log[-60:], sep="\n")
         raise
@@ -99,7 +99,7 @@ def run(browser: Browser, folder: Path, trial, arguments: list, is_encrypted: bo
 if __name__ == "__main__":
     status = 0
     try:
-        _native.attached(lambda: main(*sys.argv[1:]))
+        main(*sys.argv[1:])
     except BaseException:
         traceback.print_exc()
         status = 1
