@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 
 use parking_lot::Mutex;
+use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags, OptionalExtension, Params, Row, ffi};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -27,6 +28,8 @@ impl Database {
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let mut connection = Connection::open_with_flags(path, flags)?;
         connection.set_prepared_statement_cache_capacity(limits::STATEMENTS_MAX);
+        // Otherwise SQLite plans a query for a range again whenever it gets other bounds.
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
         // SQLite's own handler sleeps for up to 0.1 s, and would miss the short gaps between the steps of a first sync.
         connection.busy_handler(Some(|attempts: i32| {
             std::thread::sleep(limits::BUSY_BACKOFF);

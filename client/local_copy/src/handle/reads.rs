@@ -65,7 +65,7 @@ impl Handle {
             seen.forget_upto(Revision(item.revision));
         }
         for item in remembered {
-            seen.note_read(partition_key, &item.sort_key, item.basis().into());
+            seen.note_listed(partition_key, &item.sort_key, item.basis().into());
         }
         drop(seen);
         Ok(items)

@@ -20,11 +20,18 @@ const UNREAD: Revision = Revision(u64::MAX);
 /// The application's last read of each item. Writing a value counts as reading it.
 #[derive(Default)]
 pub(crate) struct Seen {
-    recent: LinkedHashMap<Place, Read>,
+    recent: LinkedHashMap<Place, Recent>,
     recent_bytes: usize,
     spans: Spans,
     /// The highest revision of a read whose values were dropped, or whose span was joined with another.
     forgotten_upto: Option<Revision>,
+}
+
+/// A read whose values are remembered.
+struct Recent {
+    read: Read,
+    /// Whether the spans have this read already, because it was part of a listing.
+    is_listed: bool,
 }
 
 /// A partition key and a sort key in one string of bytes. The places of one partition are adjacent and in order.
@@ -38,7 +45,7 @@ impl Seen {
     /// Returns the application's last read of an item, or `None` if it has never read the item.
     pub(crate) fn last_read(&self, partition_key: &str, sort_key: &str) -> Option<Read> {
         let place = place(partition_key, sort_key);
-        let read = self.recent.get(&place);
+        let read = self.recent.get(&place).map(|recent| &recent.read);
         let listed_at = self.spans.revision_at(&place);
         if listed_at == UNREAD || read.is_some_and(|read| read.revision >= listed_at) {
             return read.cloned();
@@ -53,23 +60,27 @@ impl Seen {
 
     /// Records a read of an item, unless a later read or edit has finished first.
     pub(crate) fn note_read(&mut self, partition_key: &str, sort_key: &str, read: Read) {
-        let place = place(partition_key, sort_key);
-        if self
-            .recent
-            .get(&place)
-            .is_none_or(|known| known.revision <= read.revision)
-        {
-            self.remember(place, read);
-        }
+        let is_listed = false;
+        self.remember_if_newer(place(partition_key, sort_key), Recent { read, is_listed });
+    }
+
+    /// Does the same as [`note_read`](Self::note_read) for an item of a listing that was noted.
+    pub(crate) fn note_listed(&mut self, partition_key: &str, sort_key: &str, read: Read) {
+        let is_listed = true;
+        self.remember_if_newer(place(partition_key, sort_key), Recent { read, is_listed });
     }
 
     /// Records the values that the application has written to an item. Its next edit is based on them.
     pub(crate) fn note_edit(&mut self, partition_key: &str, sort_key: &str, written: Read) {
-        self.remember(place(partition_key, sort_key), written);
+        let recent = Recent {
+            read: written,
+            is_listed: false,
+        };
+        self.remember(place(partition_key, sort_key), recent);
     }
 
     /// Records that the range `keys` was listed. Each of its existing items must also be passed to
-    /// [`note_read`](Self::note_read), unless [`forget_upto`](Self::forget_upto) covers `revision`.
+    /// [`note_listed`](Self::note_listed), unless [`forget_upto`](Self::forget_upto) covers `revision`.
     pub(crate) fn note_listing(
         &mut self,
         partition_key: &str,
@@ -87,19 +98,28 @@ impl Seen {
         self.forgotten_upto = self.forgotten_upto.max(Some(revision));
     }
 
-    fn remember(&mut self, place: Place, read: Read) {
-        self.recent_bytes += bytes_of(&read);
-        if let Some(known) = self.recent.insert(place, read) {
-            self.recent_bytes -= bytes_of(&known);
+    fn remember_if_newer(&mut self, place: Place, recent: Recent) {
+        let known = self.recent.get(&place);
+        if known.is_none_or(|known| known.read.revision <= recent.read.revision) {
+            self.remember(place, recent);
+        }
+    }
+
+    fn remember(&mut self, place: Place, recent: Recent) {
+        self.recent_bytes += bytes_of(&recent.read);
+        if let Some(known) = self.recent.insert(place, recent) {
+            self.recent_bytes -= bytes_of(&known.read);
         }
 
         while (self.recent.len() > limits::SEEN_ITEMS_MAX
             || self.recent_bytes > limits::SEEN_BYTES_MAX)
             && let Some((place, oldest)) = self.recent.pop_front()
         {
-            self.recent_bytes -= bytes_of(&oldest);
-            self.forget_upto(oldest.revision);
-            self.spans.add(&place, oldest.revision);
+            self.recent_bytes -= bytes_of(&oldest.read);
+            self.forget_upto(oldest.read.revision);
+            if !oldest.is_listed {
+                self.spans.add(&place, oldest.read.revision);
+            }
         }
         self.bound_spans();
     }
@@ -110,8 +130,8 @@ impl Seen {
         }
 
         // A joined span must not look newer than a recent read of a key within it.
-        for (place, read) in &self.recent {
-            self.spans.add(place, read.revision);
+        for (place, recent) in &self.recent {
+            self.spans.add(place, recent.read.revision);
         }
         self.forgotten_upto = self.forgotten_upto.max(self.spans.newest());
         while self.spans.0.len() > limits::SEEN_SPANS_MAX / 2 {
