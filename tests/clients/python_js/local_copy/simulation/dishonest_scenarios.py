@@ -27,6 +27,7 @@ class Operator:
         self.values: dict[str, list[bytes]] = {key: [] for key in KEYS}
         self.true_rings = [self.rings.get("ring").value()]
         self.forged_rings: list[bytes] = []
+        self.plan: list[str] = []
 
         # The user has stored these values in another partition, and in another bucket with the same ring.
         ring = stored_ring(user)
@@ -40,7 +41,10 @@ class Operator:
             self.values[key] += self.partition.get(key).values
         known = self.true_rings + self.forged_rings
         self.true_rings += [ring for ring in self.rings.get("ring").values if ring not in known]
-        name = self.rng.choice(self.ACTS)
+
+        # The acts come in shuffled rounds, so that a short run contains each of them.
+        self.plan = self.plan or self.rng.sample(self.ACTS, len(self.ACTS))
+        name = self.plan.pop()
         getattr(self, name)(self.rng.choice(KEYS))
         return name
 
@@ -58,7 +62,7 @@ class Operator:
         self.partition.set(key, value[: self.rng.randrange(len(value) + 1)])
 
     def inject(self, key: str) -> None:
-        self.partition.set(key, self.rng.choice([b"", b"injected", b"injected " * 9]))
+        self.partition.set(key, self.rng.choice([b"injected", b"injected " * 9]))
 
     def add_sibling(self, key: str) -> None:
         self.partition.insert(key, self._flipped(self._any_value(key)))
@@ -104,12 +108,13 @@ def play(user: User, first, second, seed: int, steps: int = 80) -> None:
     rng = random.Random(seed)
     options = store_ring(user)
     devices = [kind(**options) for kind in (first, second, first)]
+    devices[0].sync()
     operator = Operator(user, rng)
     written = set()
 
     for step in range(steps):
         device, key = rng.choice(devices), rng.choice(KEYS)
-        if rng.random() < 0.4:
+        if rng.random() < 0.7:
             user.log.append(f"the operator: {operator.act()}")
         action = rng.choice(["edit"] * 4 + ["sync"] * 3 + ["discard", "discard", "rotate", "restart", "toggle"])
         if action == "edit":
@@ -123,7 +128,8 @@ def play(user: User, first, second, seed: int, steps: int = 80) -> None:
             assert device.call("ring", "rotate") in (None, "WrongSecret", "NoKeyRing")
         elif action == "restart":
             device.restart()
-        elif action == "toggle":
+        elif action == "toggle" and device is not devices[0]:
+            # The first device stays online, so that every act has a witness.
             device.link.set_up(not device.link.is_up)
         time.sleep(rng.random() * 0.3)
 
