@@ -80,9 +80,10 @@ def a_partition_that_returns_to_an_earlier_tag_is_not_skipped(user: User, kind) 
 
 @for_each_kind
 def resuming_after_a_restart_of_all_nodes_transfers_under_a_hundredth(user: User, kind) -> None:
+    """The requests and event ids of a start cost about 12 kB on three nodes, so the data must exceed 1.2 MB."""
     albums = [user.album(f"{number:02}") for number in range(20)]
     for album in albums:
-        album.set_many({f"{number:02}": "v" * 2000 for number in range(25)})
+        album.set_many({f"{number:02}": "v" * 4000 for number in range(25)})
     device = kind(prefix=user.prefix)
     device.sync()
     device.call("close")
@@ -95,7 +96,7 @@ def resuming_after_a_restart_of_all_nodes_transfers_under_a_hundredth(user: User
     assert device.sync() == user.everything()
     assert set().union(*link.watched) == {albums[7].key}
     transferred = len(link.events) + link.bytes_sent + link.requests * HEADER_BYTES
-    assert transferred < 20 * 25 * 2000 / 100, (transferred, link.requests)
+    assert transferred < 20 * 25 * 4000 / 100, (transferred, link.requests)
 
 
 @for_each_kind
