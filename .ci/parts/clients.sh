@@ -130,7 +130,8 @@ javascript_client() {
     fi
     if provide chromium && provide_python console; then
         # The simulation is CPU-bound and the next two checks mostly wait, so they run in parallel.
-        simulate_local_copies node_modules/troupe-k2v scenarios 1:60 2:60 3:60 6:60 encrypted sample 3:30 >simulation.log 2>&1 &
+        simulate_local_copies node_modules/troupe-k2v scenarios 1:60 2:60 3:60 6:60 prefix:2:40 encrypted sample 3:30 \
+            >simulation.log 2>&1 &
         simulation=$!
         running+=("$simulation")
         notes_in_processes
@@ -239,7 +240,8 @@ local_copies() {
     simulate_local_copies client/javascript $(seq "$TROUPE_TEST_SEED" $((TROUPE_TEST_SEED + 99)))
     local seeds
     mapfile -t seeds < <(seq "$TROUPE_TEST_SEED" $((TROUPE_TEST_SEED + 23)))
-    simulate_local_copies client/javascript "${seeds[@]/#/dishonest:}" encrypted scenarios "${seeds[@]}" "${seeds[@]/#/prefix:}"
+    simulate_local_copies client/javascript "${seeds[@]/#/dishonest:}" "${seeds[@]/#/prefix:}" \
+        encrypted scenarios "${seeds[@]}" "${seeds[@]/#/prefix:}"
     if provide_current_node; then
         PATH=$shared/conda-nodejs/bin:$PATH TROUPE_TEST_STORE=sqlite simulate_local_copies client/javascript javascript \
             scenarios "$TROUPE_TEST_SEED" "prefix:$TROUPE_TEST_SEED"
@@ -247,7 +249,8 @@ local_copies() {
         skip "the scenarios on JavaScript's SQLite store" "micromamba cannot install a current Node.js"
     fi
     try_local_copies client/javascript 1 scenarios $(seq "$TROUPE_TEST_SEED" $((TROUPE_TEST_SEED + 4)))
-    try_local_copies client/javascript 3 scenarios $(seq $((TROUPE_TEST_SEED + 5)) $((TROUPE_TEST_SEED + 9)))
+    try_local_copies client/javascript 3 scenarios $(seq $((TROUPE_TEST_SEED + 5)) $((TROUPE_TEST_SEED + 9))) \
+        "prefix:$TROUPE_TEST_SEED"
 }
 
 # Runs the simulation of `LocalCopy`. PYTHONHASHSEED fixes the iteration order of Python's sets, so that runs are
