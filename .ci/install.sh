@@ -80,6 +80,8 @@ is_installed() { # PACKAGE
         systemd) command -v systemd-analyze ;;
         xz-utils) command -v xz ;;
         nodejs) command -v node ;;
+        libjna-java) [ -e /usr/share/java/jna.jar ] ;;
+        libgoogle-gson-java) [ -e /usr/share/java/gson.jar ] ;;
         node-typescript) command -v tsc ;;
         node-aws4) node -e 'require("aws4")' ;;
         node-keyv) node -e 'require("keyv")' ;;
