@@ -1,6 +1,6 @@
 """Injects sequences of up to three faults into each retry loop of a client, and checks the requests that it sends.
 
-`verdict` implements the rules of "Errors and retries" in docs/reference/client-behaviours.md.
+`verdict` implements the rules of "Errors and retries" in client/behaviours.md.
 """
 
 from collections.abc import Callable, Iterable, Iterator
