@@ -234,8 +234,25 @@ class Section:
 
 
 # The page of each section.
-PAGES = dict.fromkeys(["setup", "one", "three", "ranges", "clients", "sites", "transactions", "cold", "disk", "devices", "backups"], "performance.md")
-PAGES |= dict.fromkeys(["growth", "scale"], "scale.md")
+PERFORMANCE_PAGE = "docs/design/performance.md"
+RESULTS_PAGE = "benches/results.md"
+SCALE_PAGE = "benches/scale.md"
+# The page of each section, in the order in which the sections run.
+PAGES = {
+    "setup": PERFORMANCE_PAGE,
+    "one": PERFORMANCE_PAGE,
+    "three": PERFORMANCE_PAGE,
+    "ranges": RESULTS_PAGE,
+    "clients": RESULTS_PAGE,
+    "sites": PERFORMANCE_PAGE,
+    "transactions": RESULTS_PAGE,
+    "cold": RESULTS_PAGE,
+    "disk": PERFORMANCE_PAGE,
+    "devices": RESULTS_PAGE,
+    "backups": RESULTS_PAGE,
+    "growth": SCALE_PAGE,
+    "scale": SCALE_PAGE,
+}
 
 
 def parse_options():
@@ -346,21 +363,19 @@ def main():
     # Cargo sets this for the benchmarks that it runs.
     os.environ["CARGO_BIN_EXE_troupe"] = str(options.binary)
     OUTPUT.mkdir(parents=True, exist_ok=True)
-    pages = ROOT / "docs/design"
+    pages = {page: ROOT / page for page in PAGES.values()}
     plot = ROOT / "docs/images/throughput.svg"
     if options.smallest:
-        for page in set(PAGES.values()):
-            (OUTPUT / page).write_text((pages / page).read_text())
-        pages = OUTPUT
+        pages = {page: Path(shutil.copyfile(path, OUTPUT / path.name)) for page, path in pages.items()}
         plot = OUTPUT / plot.name
     summary = []
     for name in options.sections or PAGES:
         print(f"--- {name}", flush=True)
         begun = time.monotonic()
-        remarks = measure(name, options, pages / PAGES[name])
+        remarks = measure(name, options, pages[PAGES[name]])
         summary += [f"{time.monotonic() - begun:4.0f} s  {name}", *remarks]
     print("--- summary", *summary, sep="\n", flush=True)
-    plot.write_bytes(subprocess.check_output([sys.executable, "-B", ROOT / "docs/images/throughput.py", pages / "performance.md"]))
+    plot.write_bytes(subprocess.check_output([sys.executable, "-B", ROOT / "docs/images/throughput.py", pages[PERFORMANCE_PAGE]]))
     return int(any(line.startswith("FAILED") for line in summary))
 
 
