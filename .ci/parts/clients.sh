@@ -10,7 +10,7 @@ clients() {
     PATH=$binaries:$PATH
     export PYTHONDONTWRITEBYTECODE=1
     # Run the tests from a copy, so that they can import only the installed packages.
-    cp -r --parents client/{python,javascript}/tests tests/{clients/python_js,vectors} docs/how-to/{tls,own-application}.md "$scratch"
+    cp -r --parents client/{python,javascript}/tests tests/{clients/python_js,vectors} docs/how-to/tls.md examples/notes/README.md "$scratch"
     cd "$scratch"
     start_node "$scratch/dev" troupe dev
     eval "$(grep '^export ' "$node_output")"

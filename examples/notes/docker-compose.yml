@@ -3,7 +3,7 @@
 #   docker compose up --wait
 #   docker compose exec proxy account set ann
 #
-# Put your settings into `.env` beside this file. See docs/how-to/own-application.md.
+# Put your settings into `.env` beside this file. See README.md.
 
 name: notes
 

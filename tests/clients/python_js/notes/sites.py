@@ -21,7 +21,7 @@ PASSWORD = "secret"
 # Of bcrypt's lowest cost. Caddy's own hashes take a second to make, and another to check.
 CHEAP_HASH = "$2b$04$8/XYBnaa9ZhI.ZjskZ/TJeZ/h6rmLcmdMuQ1HWWJbDkj0ec2TJR16"
 START_SECONDS_MAX = 120
-GUIDE = Path(__file__).resolve().parents[4] / "docs/how-to/own-application.md"
+GUIDE = Path(__file__).resolve().parents[4] / "examples/notes/README.md"
 
 
 def run(*command, **options) -> str:
