@@ -24,7 +24,7 @@ parts_for() { # FILE
         src/gateway/http/sigv4/* | tests/clients/signers/* | docs/how-to/clients.md) echo signers ;;&
         src/gateway/http/* | docs/k2v-openapi.json | tests/clients/openapi/*) echo openapi ;;&
         client/rust/* | client/cli/* | client/copy/* | client/local_copy/* | client/search/* | client/shell_word/* | tests/rust_client/* | tests/vectors/*) echo rust_client ;;&
-        client/python/* | client/javascript/* | examples/notes/* | tests/clients/python_js/* | tests/clients/groups/* | tests/vectors/*) echo clients ;;&
+        client/python/* | client/javascript/* | examples/notes/* | examples/groups/* | tests/clients/python_js/* | tests/clients/groups/* | tests/vectors/*) echo clients ;;&
         client/local_copy/* | client/bindings/*) echo clients ;;&
         # Code that several suites share. `changed_tests` runs the quick tests that use this code.
         tests/support/harness/* | tests/support/hostile_peer/*) echo cluster rust_client slow_tests ;;&

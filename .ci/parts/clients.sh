@@ -169,8 +169,8 @@ deleted_accounts() {
     "${follow_guide[@]}" 100
 }
 
-# Part of `clients`, after both clients are installed: runs the code blocks of docs/how-to/groups.md, and checks that a
-# hostile group member's attacks on that code fail.
+# Part of `clients`, after both clients are installed: runs the code blocks of examples/groups/README.md, and checks that
+# a hostile group member's attacks on that code fail.
 group_guide() {
     if [ ! -d node_modules/troupe-k2v ] || ! provide_python clients/python_js; then
         skip "the guide for groups" "it needs both clients"
@@ -182,15 +182,15 @@ group_guide() {
     cp "release/troupe-k2v-$version.tgz" groups
     (
         cd groups
-        try_examples docs/how-to/groups.md py "$python"
-        try_examples docs/how-to/groups.md
-        blocks docs/how-to/groups.md py,backend >backend.py
-        blocks docs/how-to/groups.md js >static/group.js
+        try_examples examples/groups/README.md py "$python"
+        try_examples examples/groups/README.md
+        blocks examples/groups/README.md py,backend >backend.py
+        blocks examples/groups/README.md js >static/group.js
         PYTHONPATH=. "$python" "$root/tests/clients/groups/members.py"
     )
 }
 
-# Long CI: tests the backend of docs/how-to/groups.md, with Canaille as its OpenID Connect provider.
+# Long CI: tests the backend of examples/groups/README.md, with Canaille as its OpenID Connect provider.
 sign_in() {
     if ! provide_python clients/groups; then
         skip "signing in with OpenID Connect" "pip cannot install Canaille here"
@@ -199,7 +199,7 @@ sign_in() {
     binaries
     start_node "$scratch/dev" "$binaries/troupe" dev
     eval "$(grep '^export ' "$node_output")"
-    blocks docs/how-to/groups.md py,backend >"$scratch/backend.py"
+    blocks examples/groups/README.md py,backend >"$scratch/backend.py"
     PYTHONPATH=$scratch:$root/client/python/src "$python" -B tests/clients/groups/sign_in.py
     stop_node
 }

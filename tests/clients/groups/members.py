@@ -1,4 +1,4 @@
-"""Tests what group members can and cannot do, with the backend and the browser module of docs/how-to/groups.md.
+"""Tests what group members can and cannot do, with the backend and the browser module of examples/groups/README.md.
 
 The guide's code blocks must be importable as `backend`, with `static/` in the same directory. The test needs the
 environment variables of `troupe dev`, and `troupe` on the path.

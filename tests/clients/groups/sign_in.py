@@ -1,4 +1,4 @@
-"""Signs in to the backend of docs/how-to/groups.md through Canaille, a real OpenID Connect provider.
+"""Signs in to the backend of examples/groups/README.md through Canaille, a real OpenID Connect provider.
 
 The guide's code blocks must be importable as `backend`. The test needs the environment variables of `troupe dev`.
 """
