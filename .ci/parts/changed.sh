@@ -35,7 +35,7 @@ parts_for() { # FILE
         deploy/* | tests/deploy/*) echo deployment metrics ;;&
         src/gateway/metrics/*) echo metrics ;;&
         src/gateway/edge/* | docs/how-to/proxy.md) echo proxies ;;&
-        docs/how-to/test-application.md | src/cli/dev.rs | deploy/image.toml) echo fixtures ;;&
+        examples/fixtures/* | src/cli/dev.rs | deploy/image.toml) echo fixtures ;;&
         docs/how-to/monitor.md) echo metrics ;;&
         docs/* | */design/*.md) echo book ;;&
         */design/*.md) echo docs ;;&

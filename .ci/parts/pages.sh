@@ -73,9 +73,9 @@ signers() {
     stop_node
 }
 
-# Runs each fixture of docs/how-to/test-application.md under its test runner, with tests that pass and tests that crash.
+# Runs each fixture of examples/fixtures/README.md under its test runner, with tests that pass and tests that crash.
 fixtures() {
-    local crash page=docs/how-to/test-application.md
+    local crash page=examples/fixtures/README.md
     binaries
     PATH=$binaries:$PATH
     cd "$scratch"
