@@ -15,7 +15,7 @@ adapters() {
     "$python" -m mypy --config-file "$source/pyproject.toml" "$source/src"
     start_node "$scratch/dev" "$binaries/troupe" dev
     eval "$(grep '^export ' "$node_output")"
-    try_examples docs/how-to/adapters.md py "$python"
+    try_examples client/adapters.md py "$python"
     stop_node
     # The suites of Django and `limits` depend on timing, so they do not run at the same time as the heavy tests.
     "$python" "$root/tests/clients/python_js/cluster.py" "$binaries/troupe" \
