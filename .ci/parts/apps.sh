@@ -119,8 +119,16 @@ unpack_swift() ( # DIRECTORY
 phones() {
     local target
     provide_cross_toolchain "the checks for Android and iOS" || return 0
+    # Cargo applies the wrapper of platforms.sh only to workspace members, and these two crates are in another workspace.
+    cat >"$scratch/wrapper" <<END
+#!/bin/sh
+case \$CARGO_PKG_NAME in troupe-k2v | troupe-local-copy) exec "$cross_folder/wrapper" "\$@" ;; esac
+exec "\$@"
+END
+    chmod +x "$scratch/wrapper"
     for target in aarch64-linux-android aarch64-apple-ios; do
-        with_cross_toolchain cargo check -Zbuild-std --ignore-rust-version --locked --keep-going --no-default-features \
+        RUSTC_WRAPPER=$scratch/wrapper with_cross_toolchain \
+            cargo check -Zbuild-std --ignore-rust-version --locked --keep-going --no-default-features \
             --manifest-path client/bindings/uniffi/Cargo.toml --target "$target" \
             --config "target.$target.ring_core_0_17_14_.rustc-cfg=[]" 2>&1 | tee "$scratch/output"
         ! grep -q '^warning: .* generated [0-9]* warning' "$scratch/output" || fail "the build for $target has the warnings above"

@@ -66,17 +66,10 @@ impl Run<'_> {
         println!("open: {:?} elapsed", began.elapsed());
         let items = copy.partition(&key);
         let keys = Vec::from_iter((0..20 * REPEATS).map(|n| sort_key(n * 7919 % self.count)));
-        let get = cpu_time(async {
-            keys.iter()
-                .try_for_each(|key| Ok(drop(black_box(items.get(key)?))))
-        })
-        .await?;
+        let get =
+            cpu_time(async { keys.iter().try_for_each(|key| consume(items.get(key)?)) }).await?;
         let pages = || (0..self.count).step_by(PAGE).map(sort_key);
-        let page = |start| {
-            Ok(drop(black_box(
-                items.entries(&Range::all().start(start).limit(PAGE))?,
-            )))
-        };
+        let page = |start| consume(items.entries(&Range::all().start(start).limit(PAGE))?);
         let listing = cpu_time(async { pages().try_for_each(page) }).await?;
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         status
@@ -92,11 +85,7 @@ impl Run<'_> {
             cpu_time(self.download(&key, &mut plain)).await?,
         );
         let mut select = plain.prepare("select value from items where key = ?")?;
-        let one = |key| {
-            Ok(drop(black_box(
-                select.query_one([key], |row| row.get::<_, Vec<u8>>(0))?,
-            )))
-        };
+        let one = |key| consume(select.query_one([key], |row| row.get::<_, Vec<u8>>(0))?);
         compare(
             "get",
             keys.len(),
@@ -108,7 +97,7 @@ impl Run<'_> {
         ))?;
         let page = |start| {
             let rows = select.query_map([start], |row| <(String, Vec<u8>)>::try_from(row))?;
-            Ok(drop(black_box(rows.collect::<rusqlite::Result<Vec<_>>>()?)))
+            consume(rows.collect::<rusqlite::Result<Vec<_>>>()?)
         };
         compare(
             "listing",
@@ -325,4 +314,10 @@ fn compare(what: &str, count: usize, ours: Duration, yardstick: Duration) {
         "{what}: {ours:.2} µs against {yardstick:.2} µs per item ({:.2} times)",
         ours / yardstick
     );
+}
+
+/// Keeps the compiler from optimising away the work that has produced `value`.
+fn consume<T>(value: T) -> Result {
+    black_box(value);
+    Ok(())
 }

@@ -142,7 +142,7 @@ impl KeyRing {
             match self.bucket.send_raw(request).await {
                 Ok(response) => update.respond(response.status().as_u16(), response.body())?,
                 Err(k2v_client::Error::PreconditionFailed(remote)) => {
-                    update.respond(remote.status.as_u16(), &[])?
+                    update.respond(remote.status.as_u16(), &[])?;
                 }
                 Err(error) => return Err(error.into()),
             }

@@ -83,5 +83,5 @@ async fn carry(
         () = silenced => {}
         _ = copy_bidirectional(&mut device, &mut node) => return,
     }
-    std::future::pending().await
+    std::future::pending::<()>().await;
 }
