@@ -72,6 +72,7 @@ class PrefixRun:
         self.moved_from: dict[tuple, set[str]] = defaultdict(set)
         """The records that a device has moved away, by the device, the partition key and the sort key."""
         self.overwritten: set[str] = set()
+        self.written: dict[Device, set[str]] = defaultdict(set)
 
     def new_word(self) -> str:
         self.words += 1
@@ -85,6 +86,7 @@ class PrefixRun:
         word = self.new_word() if self.rng.random() < 0.85 else None
         self.removed.update(device.call_in(album, "replace", key, word, tab=self.rng.randrange(len(device.tabs))))
         self.added.update([word] if word else [])
+        self.written[device].update([word] if word else [])
         self.overwritten |= self.moved_from[device, album.key, key]
 
     def move(self, device: Device) -> None:
@@ -119,8 +121,10 @@ class PrefixRun:
         self.rng.choice([self.hurry, self.kill, self.come_up])(device)
         choice = self.rng.choice(["revert", "move back", "move on"])
         if choice == "revert":
-            # `revert` also discards the record's unsent edits from before the move.
-            self.removed |= words - (self.arrived - self.overwritten) if is_unsent else set()
+            # `revert` also discards the record's unsent edits from before the move, even if the server has applied
+            # them and only its response was lost.
+            must_return = self.arrived - self.overwritten - self.written[device]
+            self.removed |= words - must_return if is_unsent else set()
             assert device.call_in(album, "revert", LONG_KEY) is None
         else:
             target = source if choice == "move back" else [album.key, f"moved{self.moves}"]
