@@ -3,7 +3,7 @@
 use std::process::Command;
 
 /// The files whose tests are repeated.
-const CALLS: [&str; 14] = [
+const CALLS: [&str; 15] = [
     "items::",
     "concurrent::",
     "tokens::",
@@ -14,6 +14,7 @@ const CALLS: [&str; 14] = [
     "poll_item::",
     "poll_range::",
     "watch::calls::",
+    "watch::tags::",
     "expiry::",
     "transact::",
     "idempotency_keys::",

@@ -233,6 +233,8 @@ fn a_watch_in_a_body_lists_the_longest_keys_and_resumes() {
         json!({ "partitions": ["a"], "prefix": "a" }),
         json!([]),
         json!({ "prune": true }),
+        json!({ "reverse": true }),
+        json!({ "partitions": ["a"], "tags": true }),
     ] {
         check_error(&client.call(request(&wrong)), 400, "InvalidRequest");
     }

@@ -2,6 +2,7 @@
 //! client must reload its data.
 
 mod calls;
+mod tags;
 
 use crate::index::in_own_bucket;
 use serde_json::json;

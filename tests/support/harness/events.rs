@@ -16,8 +16,8 @@ pub struct Subscriber {
     pub head: Response,
     pub copy: Contents,
     pub last_id: Option<String>,
-    /// The events of this stream so far: `reset *`, `reset pk`, `item pk/sk`, `ready`,
-    /// `error code`.
+    /// The events of this stream so far: `reset *`, `reset pk`, `item pk/sk`, `partition pk`,
+    /// `ready`, `error code`.
     pub events: Vec<String>,
     /// The reason of each reset of this stream.
     pub reasons: Vec<String>,
@@ -209,6 +209,7 @@ impl Subscriber {
                     .retain(|(pk, _), _| data["pk"].as_str().is_some_and(|dropped| dropped != pk));
                 format!("reset {}", data["pk"].as_str().unwrap_or("*"))
             }
+            "partition" => format!("partition {}", text(&data["pk"])),
             "error" => format!("error {}", text(&data["code"])),
             _ => name.to_owned(),
         };

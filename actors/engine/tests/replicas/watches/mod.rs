@@ -449,3 +449,13 @@ fn a_listing_emits_no_state_that_is_older_than_one_from_the_logs() {
         assert_eq!(*held(), expected);
     });
 }
+
+/// Regression: a subscription that was set up while its link went down kept a change log for ever,
+/// and this run waited for that log to end.
+#[test]
+#[ignore = "long: run `.ci/run simulator`"]
+fn restarts_of_all_replicas_leave_no_subscription_behind() {
+    let observed = run(Scope::Bucket, Trouble::RestartOfAll, 5);
+    let broken = observed.broken(Scope::Bucket, Trouble::RestartOfAll);
+    assert!(broken.is_empty(), "{broken:?}");
+}

@@ -4,6 +4,7 @@
 
 use super::items::{self, NOTES, keys_of};
 use super::subscribers::{Device, bucket_feed, list_feed};
+use super::tags::{TagFeed, TagPosition};
 use super::{Client, Served};
 use crate::oracle::{Key, Moment};
 use crate::run::{Phase, Promise, Run};
@@ -30,7 +31,7 @@ const QUIET: Duration = Duration::from_secs(25);
 /// Half of the time during which clients write to the converged cluster.
 const WRITING: Duration = Duration::from_secs(5);
 
-/// Follows items in one of four ways.
+/// Follows items in one of five ways.
 pub(super) async fn listen(client: &Client) -> Served {
     let run = &client.run;
     if run.is_converged() {
@@ -71,6 +72,10 @@ pub(super) async fn listen(client: &Client) -> Served {
                     .borrow()
                     .check_expiries(run, due, key, &item);
             }
+        }
+        2 if run.draw(2) == 0 => {
+            run.note("listens to the tags");
+            watch(run, TagFeed::new(client, TagPosition::default())).await;
         }
         2 => {
             run.note("listens to the bucket");

@@ -11,6 +11,7 @@ pub(crate) mod locks;
 pub(crate) mod queue;
 mod quota;
 mod subscribers;
+mod tags;
 pub(crate) mod users;
 
 use crate::durable;

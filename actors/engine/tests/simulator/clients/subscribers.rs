@@ -2,6 +2,7 @@
 //! and resume at any node.
 
 use super::items::keys_of;
+use super::tags::{TagFeed, TagPosition};
 use super::{Client, Served};
 use crate::limits::is_lowered;
 use crate::oracle::{Key, Moment};
@@ -37,6 +38,7 @@ const READING_LAGS_MAX: u32 = 5;
 #[derive(Default)]
 pub(super) struct Devices {
     of_bucket: Mutex<Device<BucketPosition>>,
+    of_tags: Mutex<Device<TagPosition>>,
     of_list: Mutex<Device<PartitionPositions>>,
     pruning: Mutex<Device<PartitionPositions>>,
 }
@@ -62,6 +64,12 @@ pub(super) async fn watch(client: &Client) -> Served {
     {
         let open = |position| bucket_feed(client, BucketListed::Items, position);
         return device.connect(run, "the bucket", open).await;
+    }
+    if run.draw(3) == 0
+        && let Ok(mut device) = devices.of_tags.try_lock()
+    {
+        let open = |position| TagFeed::new(client, position);
+        return device.connect(run, "the tags", open).await;
     }
 
     let (name, device, prunes) = run.pick(&[
