@@ -303,6 +303,10 @@ impl AntiEntropyActor {
         self.pace.record_requests();
         self.check_layout();
         self.check_links();
+        // A recovery that waits for an invalidation is idle, so the check below would be 20 s late.
+        if self.progress.load().recovering > 0 {
+            self.check_invalidated();
+        }
         self.tick_core();
 
         let layout = (self.parts.layout)();

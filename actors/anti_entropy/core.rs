@@ -149,9 +149,7 @@ impl AntiEntropyCore {
             }
             Event::Removed(shard) => self.removed(shard, replica, &mut effects),
             Event::StatusChanged => self.follow_shards(replica, &mut effects),
-            Event::Invalidated { peer } => {
-                _ = self.invalidated_at.entry(peer).or_insert(self.moment);
-            }
+            Event::Invalidated { peer } => self.invalidated(peer),
             Event::Rate(rate) => self.throttle.set_rate(rate),
             Event::CompareNow(what) => self.compare_now(what),
         }
@@ -368,6 +366,18 @@ impl AntiEntropyCore {
             self.invalidated_at.clear();
             self.schedule.compare_now(|_| true);
         }
+    }
+
+    /// Records that `peer` has invalidated its acknowledgements. The earlier comparisons with the
+    /// peer do not count towards a recovery, so those of the recovering shards become due.
+    fn invalidated(&mut self, peer: NodeId) {
+        if self.invalidated_at.contains_key(&peer) {
+            return;
+        }
+        self.invalidated_at.insert(peer, self.moment);
+        self.schedule.compare_now(|pair| {
+            pair.peer == peer && urgency(self.shards.get(&pair.shard)) == Urgency::Recovering
+        });
     }
 
     /// Builds the local replica's summary of `shard` for a comparison with `peer`. Returns `None`

@@ -875,6 +875,20 @@ fn a_recovery_ends_with_an_answer_that_has_clock_and_register_and_was_asked_for_
 }
 
 #[test]
+fn a_recovery_that_waits_only_for_an_invalidation_compares_again_as_soon_as_that_arrives() {
+    let mut scene = Scene::recovering();
+    assert_eq!(scene.compare(|_| {}), "RepairStored");
+    scene.step(Event::Invalidated { peer: id(1) });
+    assert_eq!(
+        [scene.wait(), scene.answer()],
+        ["0 Compare", "RepairStored, CaughtUp"]
+    );
+
+    scene.step(Event::Invalidated { peer: id(1) });
+    assert_eq!(scene.wait(), "1000 Compare");
+}
+
+#[test]
 fn a_gained_shard_is_compared_again_once_all_nodes_write_to_it() {
     let versions: &[&[usize]] = &[&[1], &[0, 1]];
     let mut scene = Scene::of(1, limits(), versions);
