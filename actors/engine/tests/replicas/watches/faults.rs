@@ -102,6 +102,10 @@ impl Run {
                 .change_logs()
                 .drop_if_unused(troupe_in_memory_cluster::BUCKET)
             {
+                // This network still delivers a request that was sent before its link went down. A
+                // restart would forget the resulting subscription, and so does another lost link.
+                self.cluster.reconnect(*node);
+                self.cluster.sever(*node);
                 sleep(Duration::from_millis(10)).await;
             }
         }

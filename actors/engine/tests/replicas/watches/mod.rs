@@ -450,11 +450,11 @@ fn a_listing_emits_no_state_that_is_older_than_one_from_the_logs() {
     });
 }
 
-/// Regression: a subscription that was set up while its link went down kept a change log for ever,
-/// and this run waited for that log to end.
+/// Regression: a subscription that arrived after its link had gone down kept a change log, and this
+/// run waited for ever for that log to end.
 #[test]
 #[ignore = "long: run `.ci/run simulator`"]
-fn restarts_of_all_replicas_leave_no_subscription_behind() {
+fn a_restart_of_all_replicas_ends_although_a_subscription_is_in_flight() {
     let observed = run(Scope::Bucket, Trouble::RestartOfAll, 5);
     let broken = observed.broken(Scope::Bucket, Trouble::RestartOfAll);
     assert!(broken.is_empty(), "{broken:?}");
