@@ -171,6 +171,15 @@ pub(crate) const WATCH_LOGS_PER_SEAL: usize = 60;
 /// per replica.
 pub(crate) const WATCH_SENT_ITEMS: usize = 1024;
 
+/// The sizes of the chunks of a watch that are compressed, if the client asks for that. A smaller
+/// chunk fits into one packet anyway. A larger chunk has a very large item, whose compression would
+/// block the worker thread for too long. Both are sent uncompressed within the gzip stream.
+pub(crate) const WATCH_COMPRESSED_BYTES: std::ops::RangeInclusive<usize> = 1024..=1 << 20;
+
+/// The deflate level for the chunks of a watch. It is low, because a worker thread compresses each
+/// chunk separately for each client.
+pub(crate) const WATCH_COMPRESSION_LEVEL: u32 = 2;
+
 /// The keep-alive interval of a watch's event stream, well below the 60 s after which proxies close
 /// idle connections. An idle stream also checks its permission at this interval.
 pub(crate) const WATCH_KEEP_ALIVE: Duration = Duration::from_secs(15);

@@ -43,6 +43,21 @@ fn a_stream_lists_the_present_items_and_then_sends_each_change_with_a_usable_tok
 }
 
 #[test]
+fn a_stream_is_compressed_if_its_client_asks_and_still_sends_each_change_at_once() {
+    let node = shared_node();
+    let client = in_own_bucket(&node, "watched");
+    client.put("a", "1", None, "text ".repeat(1000)).expect(204);
+    assert_eq!(client.watch(LISTED).head.header("content-encoding"), None);
+
+    let request = client.watch_request(LISTED).with("accept-encoding", "gzip");
+    let mut subscriber = client.follow(request);
+    assert_eq!(subscriber.head.header("content-encoding"), Some("gzip"));
+    subscriber.until("ready");
+    client.put("a", "2", None, "small").expect(204);
+    subscriber.until_equal(&client.contents());
+}
+
+#[test]
 fn a_stream_resumes_with_what_changed_meanwhile_also_in_new_and_emptied_partitions() {
     let node = shared_node();
     let is_cluster = std::env::var_os("TROUPE_TEST_CLUSTER").is_some();

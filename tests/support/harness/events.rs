@@ -1,9 +1,10 @@
 //! A client of server-sent events that keeps a copy of what it watches, as an application would.
 
 use crate::{Client, Connection, Request, Response, wait_until};
+use flate2::write::GzDecoder;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
 /// The values of each item that has one, by partition key and sort key.
@@ -12,6 +13,8 @@ pub type Contents = BTreeMap<(String, String), Value>;
 /// One open stream, and what the client knows from it and from the streams before it.
 pub struct Subscriber {
     reader: BufReader<TcpStream>,
+    /// The decoder of a compressed stream.
+    gzip: Option<GzDecoder<Vec<u8>>>,
     unparsed: Vec<u8>,
     pub head: Response,
     pub copy: Contents,
@@ -95,10 +98,12 @@ impl Subscriber {
         connection.send(&signed.to_bytes()).unwrap();
         let mut reader = connection.into_reader();
         let head = Response::read(&mut reader, true)?;
+        let is_compressed = head.header("content-encoding") == Some("gzip");
         let unparsed = Vec::new();
         let events = Vec::new();
         Ok(Subscriber {
             reader,
+            gzip: is_compressed.then(|| GzDecoder::new(Vec::new())),
             unparsed,
             head,
             copy: Contents::new(),
@@ -232,7 +237,12 @@ impl Subscriber {
                 .filter(|size| *size > 0)?;
             let mut chunk = vec![0; size + 2];
             self.reader.read_exact(&mut chunk).ok()?;
-            self.unparsed.extend_from_slice(&chunk[..size]);
+            chunk.truncate(size);
+            if let Some(gzip) = &mut self.gzip {
+                gzip.write_all(&chunk).and_then(|()| gzip.flush()).unwrap();
+                chunk = std::mem::take(gzip.get_mut());
+            }
+            self.unparsed.extend(chunk);
         }
     }
 }

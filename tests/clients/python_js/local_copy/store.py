@@ -333,6 +333,9 @@ class LinkProxy(proxy.FaultyProxy):
         super().answer(status, [] if self.chosen in ("too-large", "no-nodes") else headers, body)
 
     def forward(self, node: http.client.HTTPConnection, body: bytes) -> http.client.HTTPResponse:
+        # The link reads and changes the events of a watch.
+        if "gzip" in self.headers.get("accept-encoding", ""):
+            del self.headers["accept-encoding"]
         response = super().forward(node, body)
         if self.chosen == "unstamped":
             del response.headers["x-troupe-stamp"]

@@ -7,6 +7,7 @@
 mod bucket;
 mod event_text;
 mod fan_out;
+mod gzip;
 mod id_parts;
 mod list;
 mod stream;

@@ -6,6 +6,7 @@
 
 use super::event_text::{push_comment, push_error};
 use super::fan_out::pace;
+use super::gzip::Gzip;
 use crate::budget::Share;
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
@@ -15,10 +16,12 @@ use crate::http::k2v::service::{Admitted, Service, unbuffered_ok};
 use crate::http::limits::{WATCH_KEEP_ALIVE, WATCH_RETRIES_MAX, WATCH_RETRY_BACKOFF};
 use crate::http::response_budget::ResponseBudget;
 use actix_web::body::MessageBody;
+use actix_web::http::header::ContentEncoding;
 use actix_web::{HttpResponse, HttpResponseBuilder};
 use bytes::Bytes;
 use futures_util::stream::unfold;
 use std::convert::Infallible;
+use std::pin::pin;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use troupe_base::job::Stop;
@@ -85,8 +88,15 @@ pub(super) fn respond(
     request: &Admitted<'_>,
     source: Rendered<impl Render>,
 ) -> HttpResponse {
+    let gzip = Gzip::if_accepted(request.head.headers);
+    let mut head = head();
+    if gzip.is_some() {
+        head.insert_header(ContentEncoding::Gzip);
+    }
+
     let stream = EventStream {
         source,
+        gzip,
         state: State::Reading,
         failures: 0,
         last_page: Duration::ZERO,
@@ -99,10 +109,10 @@ pub(super) fn respond(
         raw_path: request.head.raw_path.to_owned(),
     };
     let chunks = unfold(Box::new(stream), async |mut stream| {
-        let chunk = stream.next_chunk().await?;
+        let chunk = stream.next_encoded().await?;
         Some((Ok::<_, Infallible>(chunk), stream))
     });
-    head().streaming(chunks)
+    head.streaming(chunks)
 }
 
 /// Logs `error`, and returns a 200 response whose only event is an `error` event.
@@ -129,6 +139,8 @@ fn error_event(error: &ApiError, region: &str, raw_path: &str) -> Vec<u8> {
 
 struct EventStream<R: Render> {
     source: Rendered<R>,
+    /// `None` if the stream is not compressed, or has ended.
+    gzip: Option<Gzip>,
     state: State,
     /// The number of page reads that failed because too few replicas were available, since the feed
     /// last caught up.
@@ -153,6 +165,26 @@ enum State {
 }
 
 impl<R: Render> EventStream<R> {
+    /// Waits for the next bytes of the response's body. Returns `None` at its end.
+    async fn next_encoded(&mut self) -> Option<Bytes> {
+        if let Some(flush) = self.gzip.as_mut().and_then(Gzip::take_flush) {
+            return Some(flush.into());
+        }
+        let Some(chunk) = self.next_chunk().await else {
+            self.state = State::Over;
+            return self.gzip.take().map(|gzip| gzip.finish().into());
+        };
+        let Some(gzip) = &mut self.gzip else {
+            return Some(chunk);
+        };
+
+        let encode = pin!(async { gzip.encode(&chunk) });
+        let mut encoding = time_sliced(encode);
+        let encoded = (&mut encoding).await;
+        self.last_page += encoding.spent();
+        Some(encoded.into())
+    }
+
     /// Waits for the next chunk of the event stream. A failure or a lost permission produces a
     /// final `error` event. Returns `None` after that event, or when the node shuts down, which
     /// ends the response.
