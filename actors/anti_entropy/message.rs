@@ -384,18 +384,13 @@ impl AntiEntropyRequest {
     }
 
     fn is_within_bounds(&self) -> bool {
-        let is_shard = |shard: ShardIndex| shard.index() < SHARD_COUNT;
-        if !self.shard().is_none_or(is_shard) {
-            return false;
-        }
-
         match self {
             AntiEntropyRequest::Compare(sides, expected) => {
                 let count = sides.len()
                     + expected
                         .as_ref()
                         .map_or(0, |expected| expected.shards.len());
-                count <= SHARD_COUNT && sides.iter().all(|(shard, _)| is_shard(*shard))
+                count <= SHARD_COUNT
             }
             AntiEntropyRequest::Segments(_) | AntiEntropyRequest::Finish { .. } => true,
             AntiEntropyRequest::IdempotencyRecords(_, span) => {

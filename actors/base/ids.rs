@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 /// Identifies a shard: one of the [`SHARD_COUNT`] ranges of the hash ring.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize)]
 pub struct ShardIndex(u16);
 
 impl ShardIndex {
@@ -31,6 +31,14 @@ impl ShardIndex {
     /// Returns the shard's number, in `0..SHARD_COUNT`.
     pub fn index(self) -> usize {
         usize::from(self.0)
+    }
+}
+
+/// Rejects an index that is out of range, so that no message can name a shard that does not exist.
+impl<'de> Deserialize<'de> for ShardIndex {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<ShardIndex, D::Error> {
+        let index = u16::deserialize(deserializer)?;
+        ShardIndex::new(index.into()).ok_or_else(|| serde::de::Error::custom("no such shard"))
     }
 }
 
@@ -240,6 +248,7 @@ pub struct ItemKey {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde::de::value::{Error, U16Deserializer};
 
     #[test]
     fn keys_are_bounded_by_bytes_not_characters() {
@@ -262,6 +271,12 @@ mod tests {
         assert_eq!(PartitionHash(first).shard().index(), SHARD_COUNT - 1);
         first[1] = 0xbf;
         assert_eq!(PartitionHash(first).shard().index(), SHARD_COUNT - 2);
+    }
+
+    #[test]
+    fn a_shard_that_does_not_exist_cannot_be_deserialised() {
+        let read = |index| ShardIndex::deserialize(U16Deserializer::<Error>::new(index)).ok();
+        assert_eq!([read(1023), read(1024)], [ShardIndex::new(1023), None]);
     }
 
     #[test]

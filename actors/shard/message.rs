@@ -23,7 +23,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use troupe_base::ids::{BucketId, Partition, PartitionKey, ShardIndex, SortKey};
-use troupe_base::limits::{CLOCK_WRITERS_MAX, MERGES_PER_MESSAGE_MAX, SHARD_COUNT};
+use troupe_base::limits::{CLOCK_WRITERS_MAX, MERGES_PER_MESSAGE_MAX};
 use troupe_causality::Context;
 use troupe_store::idempotency::IdempotencyRecords;
 use troupe_store::timelines::StoreProgress;
@@ -172,7 +172,7 @@ impl MergeRequest {
             idempotency_records,
             proposal,
         } = message;
-        if shard.index() >= SHARD_COUNT || clock.pairs().len() > CLOCK_WRITERS_MAX {
+        if clock.pairs().len() > CLOCK_WRITERS_MAX {
             return Err(MalformedMerge);
         }
 

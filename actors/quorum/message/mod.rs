@@ -38,7 +38,7 @@ use std::borrow::Cow;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{
     CHANGE_PAGE_BYTES_MAX, HISTORY_ENTRIES_MAX, MARKER_PAIRS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX,
-    QUOTA_PAGE_ROWS, REPLICATION_BATCH_ITEMS_MAX, SHARD_COUNT,
+    QUOTA_PAGE_ROWS, REPLICATION_BATCH_ITEMS_MAX,
 };
 use troupe_control::Revocation;
 use troupe_control::layout::ShardSet;
@@ -369,16 +369,12 @@ impl<'a> Message<'a> {
                 (1..=REPLICATION_BATCH_ITEMS_MAX).contains(&writes.len()),
                 "writes",
             ),
-            Message::Register { shard, request, .. } => within(
-                shard.index() < SHARD_COUNT && request.is_of(*shard),
-                "one shard's items",
-            ),
+            Message::Register { shard, request, .. } => {
+                within(request.is_of(*shard), "one shard's items")
+            }
             Message::Resolve {
                 shard, register, ..
-            } => within(
-                shard.index() < SHARD_COUNT && register.is_of(*shard),
-                "one shard's items",
-            ),
+            } => within(register.is_of(*shard), "one shard's items"),
             Message::ItemsPage {
                 queries, bytes_max, ..
             } => {
