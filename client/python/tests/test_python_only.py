@@ -203,6 +203,15 @@ class Environment(ClusterTest):
                 self.assertEqual(len(log.records), 2)
 
 
+class Locks(ClusterTest):
+    def test_a_lock_is_released_if_its_renewal_thread_cannot_start(self) -> None:
+        lock = k2v.Lock(self.items, "a", lease=3600)
+        with mock.patch("threading.Thread.start", side_effect=RuntimeError("can't start new thread")):
+            with self.assertRaisesRegex(RuntimeError, "can't start"), lock.hold():
+                self.fail("the block ran without renewals")
+        self.assertIsNotNone(lock.acquire(wait=0))
+
+
 class Connections(ClusterTest):
     def setUp(self) -> None:
         super().setUp()

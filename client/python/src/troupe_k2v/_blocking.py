@@ -245,7 +245,8 @@ class Lock(_lock.BaseLock[HeldLock]):
             until = _lock.held_until(lease)
             # Wait for a renewal in flight, because it changes the ETag that the release needs.
             done.set()
-            keeper.join()
+            if keeper.is_alive():
+                keeper.join()
             loss = as_method(_lock.leave)(lease, until)
         if loss:
             raise loss
