@@ -1,5 +1,6 @@
 //! [`K2vClient`], which holds the credentials and endpoints, and signs and sends requests.
 
+mod attempt_task;
 mod builder;
 mod call_queue;
 mod deadline;
