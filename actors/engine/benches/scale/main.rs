@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The membership benchmark runs the production code, with a link between every two nodes and a
-//! delay of 2 ms per message. `docs/design/scale.md` has the table and explains its rows. The
+//! delay of 2 ms per message. `benches/scale.md` has the table and explains its rows. The
 //! smallest size is 3.
 
 #![expect(clippy::unwrap_used, reason = "a measurement that cannot go on stops")]
