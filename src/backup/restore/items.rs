@@ -25,6 +25,8 @@ pub(super) struct Pass {
     pub(super) possibly_stale: u64,
     /// See [`super::RestoredBucket::left_out`].
     pub(super) left_out: u64,
+    /// Whether the pass has left a key ring as it is.
+    pub(super) has_kept_rings: bool,
     pub(super) listed: Vec<ListedItem>,
     pub(super) skipped: Vec<SkippedChunks>,
 }
@@ -161,8 +163,9 @@ impl Restore<'_> {
             is_dry_run && self.options.skips_damaged,
         );
         let leaves_out_transient = self.leaves_out_transient(part);
+        let mut rings = self.kept_rings(part, bucket);
 
-        let pages = stream::try_unfold(&mut source, |source| async move {
+        let pages = stream::try_unfold((&mut source, &mut rings), |(source, rings)| async move {
             let mut batches = BTreeMap::<Batch, Vec<Record>>::new();
             let mut count = 0;
             let mut bytes = 0;
@@ -174,6 +177,9 @@ impl Restore<'_> {
                     ItemState::Certain(record) => (record, false),
                     ItemState::PossiblyStale(record) => (record, true),
                 };
+                if rings.keeps(&record.partition).await? {
+                    continue;
+                }
                 // A possibly stale item must neither overwrite nor delete an existing item.
                 let mode = if is_stale { RestoreMode::Missing } else { mode };
                 if mode == RestoreMode::Exact || !record.is_deleted() {
@@ -190,7 +196,7 @@ impl Restore<'_> {
 
             self.meter.advance(count as u64);
             let batches = batches.into_iter().map(Ok::<_, BackupError>);
-            Ok::<_, BackupError>((count > 0).then_some((stream::iter(batches), source)))
+            Ok::<_, BackupError>((count > 0).then_some((stream::iter(batches), (source, rings))))
         });
 
         let send = async |(batch, records): (Batch, Vec<Record>)| {
@@ -216,6 +222,7 @@ impl Restore<'_> {
         };
         answers.try_for_each(add).await?;
         pass.skipped = source.skipped;
+        pass.has_kept_rings = rings.has_kept_any;
         Ok(pass)
     }
 }

@@ -14,6 +14,7 @@ mod access;
 mod choice;
 mod damage;
 mod items;
+mod key_rings;
 mod live;
 mod provenance;
 mod salvage;
@@ -384,7 +385,8 @@ impl<'a> Restore<'a> {
             return Ok(());
         }
 
-        let is_whole = pass.counts.kept == 0 && pass.left_out == 0 && part.objects.is_complete();
+        let has_all_items = pass.counts.kept == 0 && pass.left_out == 0 && !pass.has_kept_rings;
+        let is_whole = has_all_items && part.objects.is_complete();
         let backup = BackupHistory {
             bucket: source,
             marker_keys,
@@ -483,6 +485,9 @@ impl<'a> Restore<'a> {
             // If the bucket does not exist yet, compare with the id zero, which no bucket has.
             let id = part.target.id().unwrap_or(BucketId([0; 32]));
             let pass = self.write(part, id, part.mode, true).await?;
+            if pass.has_kept_rings {
+                self.report.warnings.push(key_rings::RINGS_KEPT.to_owned());
+            }
             let existing = part
                 .target
                 .id()

@@ -8,6 +8,7 @@ use crate::{HistoryOptions, ItemHistory, PartitionFilter, ShownContent, ShownVal
 use object_store::ObjectStoreExt;
 use std::time::Duration;
 use tokio::time::sleep;
+use troupe_base::ids::{PartitionKey, SortKey};
 
 async fn history_of(
     world: &World,
@@ -137,4 +138,51 @@ async fn a_restore_of_selected_items_leaves_their_neighbours() {
     let filter = PartitionFilter::Items(key(3, 0).0, sort_keys);
     let (items, _) = world.restore(&world.cluster, None, filter).await.unwrap();
     assert_eq!(items, expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_rolls_back_a_key_ring_only_if_its_partition_is_named() {
+    let world = World::new(0);
+    let at = |partition, sort_key| {
+        (
+            PartitionKey::new(partition).unwrap(),
+            SortKey::new(sort_key).unwrap(),
+        )
+    };
+    let set = |partition, sort_key, value: Option<&[u8]>| {
+        world
+            .cluster
+            .set(at(partition, sort_key), value.map(<[u8]>::to_vec))
+    };
+    for partition in ["g/kept/~keys", "g/lost/~keys"] {
+        set(partition, "ring", Some(b"\xf5 with Bob"));
+        set(partition, "member/bob", Some(b"\xf5 for Bob"));
+    }
+    set("g/plain/~keys", "ring", Some(b"old"));
+    world.create().await.unwrap();
+    let backed_up = world.cluster.items();
+
+    set("g/kept/~keys", "ring", Some(b"\xf5 with Cy"));
+    set("g/kept/~keys", "member/bob", None);
+    set("g/kept/~keys", "member/cy", Some(b"\xf5 for Cy"));
+    let expected = world.cluster.items();
+    set("g/lost/~keys", "ring", None);
+    set("g/lost/~keys", "member/bob", None);
+    set("g/plain/~keys", "ring", Some(b"new"));
+
+    let (items, report) = world
+        .restore(&world.cluster, None, PartitionFilter::All)
+        .await
+        .unwrap();
+    assert_eq!(items, expected);
+    assert!(
+        report
+            .warnings
+            .iter()
+            .any(|warning| warning.contains("key rings"))
+    );
+
+    let named = PartitionFilter::One(at("g/kept/~keys", "ring").0);
+    let (items, _) = world.restore(&world.cluster, None, named).await.unwrap();
+    assert_eq!(items, backed_up);
 }

@@ -35,7 +35,7 @@ pub(super) fn history(history: &ItemHistory, options: &HistoryOptions) -> String
     if versions.iter().any(|version| !version.values.is_empty()) {
         text += &format!(
             "\nTo restore a value, run `troupe backup restore` with --bucket={} --partition={} --sort-key={} \
-             --mode=replace, and one of its times as --at.",
+             --mode=exact, and one of its times as --at.",
             quoted(&options.bucket),
             quoted(options.partition.as_str()),
             quoted(options.sort_key.as_str()),
