@@ -43,8 +43,10 @@ impl Find {
         let out = &mut session.out;
         let mut matches = Listing::new::<Match<'_>>(out.format_or(Format::Table));
 
+        let mut binary = 0;
         let mut sink = |line: &Line| {
             let values = line.v.iter().filter_map(Value::data);
+            binary += u64::from(values.clone().any(|data| str::from_utf8(data).is_err()));
             if !query.matches(&line.sk, values.map(|data| &data[..])) {
                 return Ok(());
             }
@@ -64,6 +66,12 @@ impl Find {
         matches.finish(out)?;
         out.flush()?;
         session.terminal.remark(&summary);
+        if binary > 0 {
+            let skipped = count(binary, "item");
+            session.terminal.remark(&format!(
+                "the binary or encrypted values of {skipped} were not searched"
+            ));
+        }
         Ok(())
     }
 }
