@@ -39,7 +39,7 @@ pub struct HistoryOptions {
 #[serde(rename_all = "camelCase")]
 pub struct ItemHistory {
     /// The versions, newest first. Empty if no backup has the bucket.
-    pub versions: Vec<ItemVersion>,
+    pub versions: Vec<BackedUpVersion>,
     /// Whether the limit has cut off older versions.
     pub has_more: bool,
     /// The damaged or missing objects because of which some backups were not searched.
@@ -48,7 +48,7 @@ pub struct ItemHistory {
 
 /// A state that an item has in consecutive backups.
 #[derive(Debug, Serialize)]
-pub struct ItemVersion {
+pub struct BackedUpVersion {
     /// The time of the first backup with this state.
     pub from: BackupTime,
     /// The time of the last backup with this state.
@@ -224,7 +224,7 @@ impl Search<'_> {
             self.history.has_more = true;
         } else {
             let values = record.as_ref().map_or_default(ShownValue::all_of);
-            versions.push(ItemVersion {
+            versions.push(BackedUpVersion {
                 from,
                 until,
                 values,

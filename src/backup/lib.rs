@@ -60,7 +60,7 @@ pub use cluster::{Cluster, ClusterAccess};
 pub use continuous::{BackupStatus, ContinuousBackup};
 pub use directory_id::DirectoryId;
 pub use error::BackupError;
-pub use item_history::{HistoryOptions, ItemHistory, ItemVersion, item_history};
+pub use item_history::{BackedUpVersion, HistoryOptions, ItemHistory, item_history};
 pub use meter::{Meter, MeterReading};
 pub use monitor::{BackupMonitor, BackupStopped};
 pub use prune::{Pruned, Retention, prune};

@@ -288,7 +288,8 @@ mod tests {
     #[test]
     fn a_tag_is_stored_only_if_nothing_has_touched_its_partition_up_to_the_barrier() {
         assert_eq!(tags_after(|_, _| {}), [("p".to_owned(), "tag".to_owned())]);
-        let disturbances: [(fn(&mut Agenda), u32); 4] = [
+        type Disturbance = fn(&mut Agenda);
+        let disturbances: [(Disturbance, u32); 4] = [
             (|agenda| agenda.hear("p", None), 0),
             (|agenda| agenda.note_batch("p"), 0),
             (|agenda| agenda.begin_listing(BTreeMap::new()), 1),
@@ -298,7 +299,7 @@ mod tests {
             for step in first_step..4 {
                 assert_eq!(
                     tags_after(|agenda, now| if now == step {
-                        disturb(agenda)
+                        disturb(agenda);
                     }),
                     [],
                     "step {step}"

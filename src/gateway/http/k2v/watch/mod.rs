@@ -66,12 +66,12 @@ pub(super) async fn serve(
         if !asked.is_empty() {
             PartitionKey::new(asked)?;
         }
-        match request.grant.partitions_under(asked)? {
-            scope if query.tags => {
-                let listed = BucketListed::Partitions;
-                return watch_scope(service, request, scope, listed, last_id).await;
-            }
-            scope @ PartitionScope::Under(_) => {
+        let scope = request.grant.partitions_under(asked)?;
+        if query.tags {
+            return watch_scope(service, request, scope, BucketListed::Partitions, last_id).await;
+        }
+        match scope {
+            PartitionScope::Under(_) => {
                 return watch_scope(service, request, scope, BucketListed::Items, last_id).await;
             }
             // The event ids of a list survive restarts.
