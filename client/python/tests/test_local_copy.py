@@ -373,6 +373,46 @@ class WithoutANode(unittest.TestCase):
             is_blocked.wait()
         """)
 
+    def test_a_blocked_callback_may_wake_while_the_interpreter_exits(self) -> None:
+        self.program("""
+            def block(*_):
+                entered.release()
+                gate.acquire()
+
+            def merging():
+                copy = open_copy("merge.db", merge=block)
+                seen = copy.get("key")
+                copy.update("key", lambda _: "theirs")
+                copy.set("key", "mine", based_on=seen)
+
+            def updating():
+                open_copy("update.db").update("key", block)
+
+            def indexing():
+                copy = open_copy("index.db", indexes={"all": k2v.Index(version=1, keys=block)})
+                copy.set("key", "x")
+                copy.index("all").count()
+
+            class LateWaker:
+                def __init__(self, gate):
+                    self.gate = gate
+
+                def __del__(self, sleep=time.sleep):
+                    for _ in range(3):
+                        self.gate.release()
+                        sleep(0.1)
+
+            k2v._limits.COPY_EXIT_WAIT_MAX = 0.1
+            entered, gate = threading.Semaphore(0), threading.Lock()
+            gate.acquire()
+            sys.modules["late_waker"] = LateWaker(gate)
+            for work in (merging, updating, indexing):
+                threading.Thread(target=work, daemon=True).start()
+                assert entered.acquire(timeout=60)
+        """)
+        self.assertEqual(self.open(self.folder / "merge.db").get("key").values, (b"theirs",))
+        self.assertFalse(self.open(self.folder / "update.db").get("key").exists)
+
     @unittest.skipIf(sys.platform == "win32", "there is no fork")
     def test_a_forked_child_finds_the_copy_closed_and_can_open_it_again(self) -> None:
         printed = self.program("""

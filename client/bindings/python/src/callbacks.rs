@@ -13,7 +13,7 @@ use troupe_local_copy::{
 };
 
 use crate::conversions::{bytes_of, exception, index_key};
-use crate::interpreter::{call_application, call_python};
+use crate::interpreter::{call_application, call_blocking, call_python};
 
 /// The code of the exception with which a merge function asks to keep both values, which is not logged.
 const KEEP_BOTH: &str = "KeepBoth";
@@ -66,7 +66,7 @@ pub(crate) fn merge(function: Py<PyAny>) -> Merge {
                 conflict.base == Base::Unknown,
                 sides,
             );
-            match function.bind(py).call1(arguments) {
+            match call_blocking(function.bind(py), arguments) {
                 Ok(value) => Ok(Ok(value
                     .extract::<Option<PyBackedBytes>>()?
                     .as_ref()
@@ -82,7 +82,7 @@ pub(crate) fn merge(function: Py<PyAny>) -> Merge {
 pub(crate) fn include(function: Py<PyAny>) -> Include {
     Arc::new(move |partition_key| {
         Ok(call_application(|py| {
-            function.bind(py).call1((partition_key,))?.is_truthy()
+            call_blocking(function.bind(py), (partition_key,))?.is_truthy()
         })?)
     })
 }
@@ -91,7 +91,7 @@ pub(crate) fn index_keys(function: Py<PyAny>) -> IndexKeys {
     Arc::new(move |key, value| {
         let keys = call_application(|py| {
             let arguments = (&key.partition_key, &key.sort_key, PyBytes::new(py, value));
-            let keys = function.bind(py).call1(arguments)?;
+            let keys = call_blocking(function.bind(py), arguments)?;
             keys.try_iter()?.map(|each| index_key(&each?)).collect()
         });
         Ok(keys?)

@@ -19,7 +19,7 @@ use crate::conversions::{
     status_fields, try_engine, values_tuple,
 };
 use crate::engine::{Engine, SharedWatch};
-use crate::interpreter::{call_engine, call_python};
+use crate::interpreter::{call_blocking, call_engine, call_python};
 use crate::key_ring::KeyRing;
 
 /// `prefix`, `start`, `end`, `reverse` and `limit`.
@@ -223,9 +223,8 @@ impl Handle {
     ) -> PyResult<()> {
         let call = |item| {
             let value = call_python(|py| {
-                let value = change
-                    .bind(py)
-                    .call1((LocalItems::new(py)?.item(&item)?,))?;
+                let arguments = (LocalItems::new(py)?.item(&item)?,);
+                let value = call_blocking(change.bind(py), arguments)?;
                 Ok(value
                     .extract::<Option<PyBackedBytes>>()?
                     .as_ref()

@@ -3,9 +3,11 @@
 //! * A child process inherits SQLite's record of its locks, but not the threads that would release them. A fork
 //!   therefore waits until no thread is in the engine.
 //! * An exiting interpreter ends its daemon threads by unwinding their stacks, which aborts the process if a stack has
-//!   Rust's frames. After [`begin_exit`], those threads therefore run no more Python code on top of such frames.
+//!   Rust's frames. After [`begin_exit`], those threads therefore run no more Python code on top of such frames. A
+//!   callback that is blocked until then stops its thread at a [`Backstop`] instead.
 
 use std::cell::{Cell, RefCell};
+use std::mem;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
@@ -15,6 +17,7 @@ use std::time::{Duration, Instant};
 use pyo3::exceptions::{PyException, PySystemExit};
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
+use pyo3::types::PyTuple;
 
 /// How long a fork waits for other threads. Only a function that was passed to `update` can take longer. The child
 /// must then not use the files of the parent's local copies.
@@ -58,7 +61,7 @@ pub(crate) fn call_python<T>(work: impl FnOnce(Python<'_>) -> PyResult<T>) -> Py
             return Err(PySystemExit::new_err(()));
         }
         threads_in_callbacks().push(ident);
-        let result = work(py);
+        let result = Backstop::around(|| work(py));
 
         let mut threads = threads_in_callbacks();
         if let Some(at) = threads.iter().position(|each| *each == ident) {
@@ -88,6 +91,16 @@ pub(crate) fn call_application<T>(work: impl FnOnce(Python<'_>) -> PyResult<T>) 
         thread::park();
     }
     result
+}
+
+/// Calls a function that may block for a long time. The `arguments` stay outside of the [`Backstop`], because a thread
+/// that the interpreter has ended must not release them.
+pub(crate) fn call_blocking<'py>(
+    function: &Bound<'py, PyAny>,
+    arguments: impl IntoPyObject<'py, Target = PyTuple, Output = Bound<'py, PyTuple>, Error = PyErr>,
+) -> PyResult<Bound<'py, PyAny>> {
+    let arguments = arguments.into_pyobject(function.py())?;
+    Backstop::around(|| function.call1(&arguments))
 }
 
 /// Lets no other thread begin a callback, and returns the ids of the threads that are still in one.
@@ -135,6 +148,32 @@ fn threads_in_callbacks() -> MutexGuard<'static, Vec<u64>> {
     THREADS_IN_CALLBACKS
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Parks a thread for ever if the exiting interpreter unwinds its stack. From version 3.14, Python does so by itself.
+struct Backstop;
+
+impl Backstop {
+    fn around<T>(work: impl FnOnce() -> T) -> T {
+        // The compiler assumes that Python's functions never unwind, so it would omit the cleanup around a direct call.
+        #[inline(never)]
+        fn call<T>(work: impl FnOnce() -> T) -> T {
+            work()
+        }
+
+        let backstop = Self;
+        let result = call(work);
+        mem::forget(backstop);
+        result
+    }
+}
+
+impl Drop for Backstop {
+    fn drop(&mut self) {
+        while !thread::panicking() {
+            thread::park();
+        }
+    }
 }
 
 /// Counts the current thread as inside or outside the engine, until the value is dropped.
