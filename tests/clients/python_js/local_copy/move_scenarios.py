@@ -161,19 +161,26 @@ def a_concurrent_edit_or_move_of_a_moved_record_survives(user: User, kind) -> No
             for album in (source, left, right):
                 album.delete_range(all=True)
             source.set_many({"edited": '{"v":1}', "moved twice": '{"v":2}', "taken": '{"v":3}'})
+            source.set("deleted", '{"v":6}')
             for device in order:
                 device.sync()
                 device.link.set_up(False)
 
-            for key in ("edited", "moved twice", "taken"):
+            for key in ("edited", "moved twice", "taken", "deleted"):
                 mover.call("move", [source.key, key], [left.key, key])
             other.call_in(source, "replace", "edited", '{"v":4}')
+            other.call_in(source, "delete", "deleted")
             other.call("move", [source.key, "moved twice"], [right.key, "moved twice"])
             other.call_in(left, "replace", "taken", '{"v":5}')
             sync_offline_devices(*order)
             assert mover.sync() == other.sync() == user.everything()
             assert user.everything() == {
                 source.key: {"edited": ['{"v":4}']},
-                left.key: {"edited": ['{"v":1}'], "moved twice": ['{"v":2}'], "taken": ['{"v":3}', '{"v":5}']},
+                left.key: {
+                    "deleted": ['{"v":6}'],
+                    "edited": ['{"v":1}'],
+                    "moved twice": ['{"v":2}'],
+                    "taken": ['{"v":3}', '{"v":5}'],
+                },
                 right.key: {"moved twice": ['{"v":2}']},
             }

@@ -15,8 +15,8 @@ def merge_fields(base: MergeBase, local: Content, remote: Content) -> bytes | De
     """A `merge` function for JSON objects, which keeps concurrent edits of different fields.
 
     Nested objects are merged in the same way, and lists are whole values. If both sides have changed one field
-    differently, or the base is unknown, it raises `Conflict` with the code `KeepBoth`. Both versions then stay as
-    siblings, and nothing is logged.
+    differently, the base is unknown, or a side has a number of magnitude 2^53 or more, it raises `Conflict` with the
+    code `KeepBoth`. Both versions then stay as siblings, and nothing is logged.
     """
     sides = None if base.is_unknown else base.value(), local.value(), remote.value()
     merged = native.merge_fields(base.is_unknown, sides)

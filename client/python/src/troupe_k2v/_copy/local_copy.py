@@ -188,7 +188,9 @@ class LocalCopy(BaseLocalCopy):
         """Moves an item. Each key is a pair of a partition key and a sort key, or a sort key in a single partition.
 
         The server deletes the source only once it has the target, and an edit that another device has made to the
-        source meanwhile survives. Raises an error with the code `NoSuchKey` if the source does not exist.
+        source meanwhile survives. The move replaces a target that this device has seen. If another device has deleted
+        the source meanwhile, the item still arrives at the target. Raises an error with the code `NoSuchKey` if the
+        source does not exist on this device.
         """
         keys = (item_key((self._partition_key(), key) if isinstance(key, str) else key) for key in (source, target))
         self._handle.move_item(*keys)
