@@ -62,7 +62,8 @@ export interface SyncStatus {
    * With the code `MaybeSent`, the item may contain the same edit twice, and is held back until
    * `set`, `delete` or `revert` is called. With the code `NeedsMerge`, a conflict is waiting for a
    * tab that has a `merge` function. With the code `HeldBack`, the edit waits for another edit of
-   * the same `setMany` or `move`.
+   * the same `setMany` or `move`. With the code `NeedsKey`, the partition is encrypted, and the
+   * local copy was created without `encryption`.
    *
    * With the code `Unreadable`, an encrypted local copy cannot decrypt the server's version of the
    * item, which need not have an edit. The item keeps its last readable value, and its edits wait
@@ -493,7 +494,8 @@ export class ChangeFeed {
   /**
    * Waits for unacknowledged changes, and returns at most `limit` of them (100 by default), oldest
    * first. Several changes of an item are delivered as one. Keeps waiting through outages, but
-   * throws other errors, such as `Denied`.
+   * throws other errors, such as `Denied`. An item that cannot be decrypted throws `Unreadable`
+   * whenever no other change is queued, and is delivered once it is readable.
    */
   next(options?: { limit?: number } & CallOptions): Promise<FeedChange[]>
   /** Removes changes from the queue. An item that has changed again is delivered again. */

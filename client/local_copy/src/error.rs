@@ -75,7 +75,7 @@ pub mod code {
     pub const KEY_TOO_LONG: &str = "KeyTooLong";
     /// The server may already have the edit, which is held back until the item is set, deleted or reverted.
     pub const MAYBE_SENT: &str = "MaybeSent";
-    /// The file is encrypted, and was opened without its key ring.
+    /// The file or the partition is encrypted, and the local copy was opened without its key ring.
     pub const NEEDS_KEY: &str = "NeedsKey";
     /// A conflict waits for a process that has a merge function.
     pub const NEEDS_MERGE: &str = "NeedsMerge";

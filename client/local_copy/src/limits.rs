@@ -54,6 +54,10 @@ pub(crate) const BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// for the receiver after the ring was read for it.
 pub(crate) const RING_WAIT_MAX: Duration = Duration::from_secs(5);
 
+/// The number of values from which a local copy without a key ring judges whether a partition is encrypted. Among this
+/// many random values, a majority in the encrypted format is practically impossible.
+pub(crate) const ENCRYPTION_SAMPLE_VALUES: usize = 32;
+
 /// The interval at which a local copy resends items that were rejected as too large, in case a limit was raised.
 pub(crate) const REFUSAL_BACKOFF: Duration = Duration::from_mins(10);
 

@@ -9,6 +9,9 @@ import { InvalidRequest } from '../errors.js'
 import { KEY_ID_BYTES } from './cipher.js'
 import { derive, fromHex } from './primitives.js'
 
+/** The sort key of the ring that the recovery code opens. */
+export const OWNER_SORT_KEY = 'ring'
+
 /**
  * @typedef {'owner' | 'member'} Role The owner has the recovery code, and writes the ring. A member
  *   has an invitation, and only reads its own copy of the ring.
@@ -75,7 +78,7 @@ export async function idOf(secret) {
  * @param {Role} role
  */
 export async function sortKeyOf(secret, role) {
-  return role === 'owner' ? 'ring' : `member/${await idOf(secret)}`
+  return role === 'owner' ? OWNER_SORT_KEY : `member/${await idOf(secret)}`
 }
 
 export function mistyped() {

@@ -158,6 +158,17 @@ export class Encryption {
   }
 
   /**
+   * Returns whether the ring opens any of the values that were unreadable when `record` was stored.
+   *
+   * @param {string} partitionKey
+   * @param {{ key: string, unreadable?: RemoteItem }} record
+   */
+  async hasBecomeReadable(partitionKey, { key, unreadable: item }) {
+    const open = (/** @type {string} */ it) => this.#keys.unseal(partitionKey, key, fromBase64(it))
+    return (await Promise.all((item?.unreadable ?? []).map(open))).some(Boolean)
+  }
+
+  /**
    * Returns a syncer that also watches the ring, and reports if the device cannot use the ring.
    *
    * @param {Syncer} syncer

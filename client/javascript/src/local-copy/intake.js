@@ -11,6 +11,7 @@ import * as history from './history.js'
 import { KeyRange } from './key-range.js'
 import { STEP_MAX } from './limits.js'
 import { Merges } from './merges.js'
+import { keyIdIn } from './plaintext.js'
 import { advance, newPosition, see } from './position.js'
 import { accountFor, receiptOf } from './receipt.js'
 import { RECEIPTS } from '../receipts.js'
@@ -281,6 +282,7 @@ export class Intake {
     const isRelisted = history.awaitsListing(step.state, old)
     step.store(old, record, { isRelisted })
     contended.delete(old.key)
+    if (!step.commit.state.keyRings && record.base.some(keyIdIn)) step.state.mayBeEncrypted = true
     const hasArrived = record.base.length && (isRelisted || !old.base.length)
     for (const each of hasArrived ? [progress, step.commit.state.progress] : []) {
       if (each) each.received++

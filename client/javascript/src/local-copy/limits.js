@@ -198,6 +198,12 @@ export const RING_WAIT_MAX_MS = 5_000
  * doubles from `first` up to `longest`.
  */
 export const RING_BACKOFF_MS = { first: 5_000, longest: 60_000 }
+/**
+ * The number of values from which a local copy without a key ring judges whether a partition is
+ * encrypted. Among this many random values, a majority in the encrypted format is practically
+ * impossible.
+ */
+export const ENCRYPTION_SAMPLE_VALUES = 32
 
 // --- Receipts
 

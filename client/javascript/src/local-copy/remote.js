@@ -48,6 +48,15 @@ export function readReceipt(partition, key, signal) {
   })
 }
 
+export function hasItem(caller, partitionKey, key, signal) {
+  const body = JSON.stringify({ ops: [{ sk: key, get: true }] })
+  const call = { method: 'POST', safety: READ, partitionKey, query: { transact: '' }, body, signal }
+  return caller.call(call, ({ text }) => {
+    const [result] = JSON.parse(text).results
+    return new Item(partitionKey, { ...result, expires: result.vExpires }).values.length > 0
+  })
+}
+
 export function countItems(partition, signal) {
   const call = { method: 'GET', safety: READ, query: { prefix: partition.key, limit: 1 }, signal }
   return Partition.callerOf(partition).call(

@@ -104,7 +104,7 @@ export class Replica {
       // The result came from a leader of lower rank, from which this tab is taking over. Ask again.
       if (rank < this.#leadership.rank) continue
       if (error) throw errorOf(error)
-      return checkAccepted(this.status.refused)
+      return checkAccepted(this.status)
     }
   }
 
@@ -297,17 +297,20 @@ function refusalsIn(states) {
 }
 
 /**
- * Throws if any item was rejected or is held back.
+ * Throws if any item was rejected, is held back or is unreadable. If the secret does not open the
+ * server's key ring, which is then the likely cause, the message says so first.
  *
- * @param {Refusal[]} refused
+ * @param {{ refused: Refusal[], error?: SyncError }} status
  */
-function checkAccepted(refused) {
+function checkAccepted({ refused, error: last }) {
   if (!refused.length) return
+  const cause = last?.code === 'WrongSecret' ? `${last.code}: ${last.message}; ` : ''
   const { sortKey, error } = refused.find(({ error }) => error.code !== HELD_BACK.code) ??
     refused[0]
-  const problem = `${refused.length} items were rejected or are held back`
+  const problem = `${refused.length} ${refused.length === 1 ? 'item is' : 'items are'} not synced`
   const example = `such as ${JSON.stringify(sortKey)} with ${error.code}: ${error.message}`
-  throw new Conflict(`${problem} (see \`status.refused\`), ${example}`, { code: 'Unsent' })
+  const message = `${cause}${problem} (see \`status.refused\`), ${example}`
+  throw new Conflict(message, { code: 'Unsent' })
 }
 
 /** @param {{ progress?: { received: number, total?: number } }} state */

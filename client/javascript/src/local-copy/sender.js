@@ -6,6 +6,7 @@ import { pause } from '../time.js'
 import * as batches from './batches.js'
 import { keysOf } from './batches.js'
 import { BATCH_DELAY_MS, BATCH_MAX, BROKEN_UPLOADS_MAX, RING_WAIT_MAX_MS } from './limits.js'
+import { hasRing, looksEncrypted, NEEDS_KEY } from './plaintext.js'
 import { Planner } from './planner.js'
 import { rewind } from './position.js'
 import { encodeReceipt, shortId } from './receipt.js'
@@ -20,6 +21,7 @@ export const PASSING_REFUSALS = [
   'InsufficientStorage',
   'TooManyConcurrentValues',
   'HeldBack',
+  'NeedsKey',
 ]
 export const LASTING_REFUSALS = ['EntityTooLarge', 'KeyTooLong', 'Undeliverable']
 /**
@@ -110,13 +112,17 @@ export class Sender {
   async #send() {
     const session = this.#session
     const { encryption } = session.disk.options
+    let isUnderRing
     if (encryption) {
       // A member may have been removed, or the server may have lost the newest key.
       await encryption.readRing(session.signal)
       await session.until((state) => this.#hasCaughtUp(state), RING_WAIT_MAX_MS)
+    } else if (session.disk.state.mayBeEncrypted && await looksEncrypted(session.disk)) {
+      isUnderRing = await hasRing(session.caller, session.partition.key, session.signal)
+      await session.until((state) => this.#hasCaughtUp(state), RING_WAIT_MAX_MS)
     }
 
-    const prepared = await session.write((step) => this.#prepare(step), 'strict')
+    const prepared = await session.write((step) => this.#prepare(step, isUnderRing), 'strict')
     // Nothing can be sent now, for example because another device has asked for a turn on the
     // items.
     if (!prepared) return pause(BATCH_DELAY_MS, session.signal)
@@ -130,18 +136,46 @@ export class Sender {
     session.sending.clear()
   }
 
-  async #prepare(step) {
+  /** `isUnderRing` is the result of `hasRing`, or undefined if the server was not asked. */
+  async #prepare(step, isUnderRing) {
     if (!this.#hasCaughtUp(step.state)) return undefined
     const turns = this.#turns
     turns.forget(keysOf((await step.records(turns.lost())).filter((record) => !record.differs)))
     const records = await this.#planner.choose(step, turns.held())
     if (!records.length && !turns.mustAsk) return undefined
 
+    // The encrypted values may have arrived only just now. The next attempt then asks for the ring.
+    if (isUnderRing !== false && await looksEncrypted(step)) {
+      for (const { key } of isUnderRing ? records : []) step.refuse(key, NEEDS_KEY)
+      return undefined
+    }
+    if (await this.#cancelNeedlessDiscards(step, records)) return undefined
+
     const writes = batches.prepare(step, records)
     const { batch } = step.state
     const keys = keysOf(writes)
     const receipt = await this.#receiptWrite(step, batch.id, keys, turns.askBeside(keys))
     return { batch, writes: [...writes, receipt] }
+  }
+
+  /**
+   * Cancels the discards among `records` that would remove a value for which the key has arrived
+   * since. Returns whether there were any.
+   */
+  async #cancelNeedlessDiscards(step, records) {
+    const { encryption } = this.#session.disk.options
+    let hasCancelled = false
+    for (const record of records.filter(({ unreadable }) => unreadable)) {
+      if (!(await encryption.hasBecomeReadable(step.partitionKey, record))) continue
+      step.store(record, record.with({ discardsUnreadable: false }))
+      hasCancelled = true
+    }
+    if (!hasCancelled) return false
+
+    // The items are reported as unreadable again, until the receiver has opened them.
+    this.#session.triedKeyCount = undefined
+    this.#receiver.restart()
+    return true
   }
 
   async #receiptWrite(step, batchId, keys, request) {

@@ -87,6 +87,8 @@ export function newState(partitionKey) {
     versions: 0,
     checkpointed: -1,
     replacements: 0,
+    /** Is set once a local copy without a key ring has received a value in the encrypted format. */
+    mayBeEncrypted: undefined,
 
     /** In a copy of a prefix, the number of items that have a value. */
     size: 0,

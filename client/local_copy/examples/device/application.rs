@@ -117,10 +117,13 @@ impl Application {
             "releaseMerges" => self.observer.release_merges(seconds(first)),
             "openFeed" => {
                 let prefix = text(&arguments[2]);
-                let options = Options {
+                let mut options = Options {
                     include: include(&arguments[3]),
                     ..Options::default()
                 };
+                if let Some(ring) = &self.key_ring {
+                    options = options.encryption(ring);
+                }
                 let file = quoted(prefix).with_added_extension("feed");
                 self.feed = Some(ChangeFeed::open(
                     &self.connect(arguments),
@@ -237,8 +240,11 @@ impl Application {
             }
             "feedRead" => {
                 let feed = self.feed.as_ref().unwrap();
-                self.runtime
-                    .block_on(feed.local_copy().sync(Duration::MAX))?;
+                // `try_read` must report unreadable items by itself.
+                match self.runtime.block_on(feed.local_copy().sync(Duration::MAX)) {
+                    Err(error) if error.code != code::UNSENT => return Err(error),
+                    _ => {}
+                }
                 let changes = feed.try_read(first.as_u64().unwrap() as usize)?;
                 self.last_change = changes.last().cloned();
                 let items = changes.iter().map(|change| &change.item);

@@ -41,19 +41,15 @@ impl ChangeFeed {
     ///
     /// # Errors
     /// The call waits through outages and rate limiting, and returns other errors, such as
-    /// [`ErrorKind::Denied`]. The feed keeps trying in the background.
+    /// [`ErrorKind::Denied`]. The feed keeps trying in the background. An item that cannot be
+    /// decrypted causes the error `Unreadable` whenever no other change is queued, and is delivered
+    /// once it is readable.
     pub async fn read(&self, limit: usize) -> Result<Vec<QueuedChange>> {
         let mut changes = self.copy.changes();
-        while let Some(change) = changes.recv().await {
+        while changes.recv().await.is_some() {
             let queued = self.try_read(limit)?;
             if !queued.is_empty() {
                 return Ok(queued);
-            }
-            if let Some(error) = change.status.error
-                && !error.is_outage()
-                && error.kind != ErrorKind::SlowDown
-            {
-                return Err(error);
             }
         }
         Err(Error::closed())
@@ -64,7 +60,12 @@ impl ChangeFeed {
         if limit == 0 {
             return Err(Error::invalid("the limit must be at least 1"));
         }
-        self.copy.handle().queued_changes(0, limit)
+        let queued = self.copy.handle().queued_changes(0, limit)?;
+        let is_lasting = |error: &Error| !error.is_outage() && error.kind != ErrorKind::SlowDown;
+        match self.copy.handle().status().error {
+            Some(error) if queued.is_empty() && is_lasting(&error) => Err(error),
+            _ => Ok(queued),
+        }
     }
 
     /// Records on disk that `change` and all earlier changes are processed.

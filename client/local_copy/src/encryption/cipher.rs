@@ -97,6 +97,11 @@ pub(super) fn key_id_of(value: &[u8]) -> Option<KeyId> {
     }
 }
 
+/// Does the same as [`key_id_of`] for other modules, which only compare ids.
+pub(crate) fn key_id_in(value: &[u8]) -> Option<[u8; 8]> {
+    key_id_of(value).map(|id| id.0)
+}
+
 /// Derives a key with HKDF-SHA-256 and no salt. The info consists of `parts`, each preceded by its
 /// length in bytes as a big-endian 32-bit number.
 pub(super) fn derive(key: &[u8], parts: &[&str]) -> [u8; 32] {

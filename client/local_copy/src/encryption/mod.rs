@@ -14,7 +14,9 @@ mod update;
 
 use crate::{Error, ErrorKind, code};
 pub use cipher::OVERHEAD_BYTES;
+pub(crate) use cipher::key_id_in;
 pub use key_ring::{KeyRing, RING_PARTITION};
+pub(crate) use secret::OWNER_SORT_KEY;
 pub use update::{Change, RingUpdate};
 
 /// The reason why a [`KeyRing`] cannot do what it was asked to do.

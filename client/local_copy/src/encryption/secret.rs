@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::KeyError;
 use super::cipher::{Bytes, Cipher, KeyId, derive};
 
+/// The sort key of the ring that the recovery code opens.
+pub(crate) const OWNER_SORT_KEY: &str = "ring";
+
 const ALPHABET: &str = "0123456789ABCDEFGHJKMNPQRSTVWXYZ";
 const CHARACTERS: usize = 28;
 const INVITATION_PREFIX: &str = "invite-";
@@ -81,7 +84,7 @@ impl Secret {
     /// Returns the sort key of the item with the ring for the holder of this secret.
     pub(super) fn sort_key(self, role: Role) -> String {
         match role {
-            Role::Owner => "ring".to_owned(),
+            Role::Owner => OWNER_SORT_KEY.to_owned(),
             Role::Member => format!("member/{}", String::from(self.id())),
         }
     }

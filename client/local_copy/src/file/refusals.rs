@@ -16,6 +16,7 @@ pub(crate) const PASSING: &[&str] = &[
     code::INSUFFICIENT_STORAGE,
     code::TOO_MANY_CONCURRENT_VALUES,
     code::HELD_BACK,
+    code::NEEDS_KEY,
 ];
 
 /// The codes of the refusals that end only if a limit is raised.

@@ -144,6 +144,9 @@ pub(crate) struct PartitionState {
     pub(crate) checkpointed: i64,
     /// The number of writes for which the replaced values were noted.
     pub(crate) replacements: u64,
+    /// Whether a file without a key ring has ever received a value in the encrypted format for this partition.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) may_be_encrypted: bool,
 
     /// The sort key of the device's receipt.
     pub(crate) receipt: String,
@@ -241,6 +244,7 @@ impl Default for PartitionState {
             versions: 0,
             checkpointed: NO_VERSION,
             replacements: 0,
+            may_be_encrypted: false,
             receipt: String::new(),
             receipt_etag: ABSENT.to_owned(),
             receipt_number: 0,

@@ -11,7 +11,7 @@ use crate::encryption::{Change, KeyError, KeyRing};
 use crate::file::disk::Disk;
 use crate::file::state::Header;
 use crate::rules::receipt::RECEIPT_PREFIX;
-use crate::rules::record::{ItemWrite, RemoteItem, Sibling};
+use crate::rules::record::{ItemWrite, Record, RemoteItem, Sibling};
 use crate::rules::value::Value;
 use crate::{Error, ErrorKind, Result, code, limits};
 
@@ -227,6 +227,12 @@ pub(super) fn opened(
     } else {
         RemoteItem { unreadable, ..item }
     }
+}
+
+/// Returns whether `ring` opens any of the values that were unreadable when `record` was stored.
+pub(super) fn has_become_readable(ring: &KeyRing, partition_key: &str, record: &Record) -> bool {
+    let mut values = record.unreadable.iter().flat_map(|item| &item.unreadable);
+    values.any(|value| ring.unseal(partition_key, &record.key, &value.0).is_ok())
 }
 
 fn sealed_rings(header: &Header) -> Vec<Vec<u8>> {

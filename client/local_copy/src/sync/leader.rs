@@ -17,6 +17,7 @@ use super::encryption::save_ring;
 use super::shared_watch::{Board, SharedWatch};
 use super::term::Term;
 use super::{indexer, remote};
+use crate::encryption::KeyError;
 use crate::engine::runtime::Runtime;
 use crate::engine::tasks::{Task, beside, forever, join_all};
 use crate::engine::{Change, Driver, Effect, Engine, Handle, SyncId};
@@ -426,7 +427,8 @@ impl Context {
     }
 }
 
-/// Fails with the code `Unsent` if any edit was rejected or is held back.
+/// Fails with the code `Unsent` if any item was rejected, is held back or is unreadable. If the secret does not open the
+/// server's key ring, which is then the likely cause, the message says so first.
 fn check_accepted(status: &Status) -> Result<()> {
     let Some((key, error)) = status
         .refused
@@ -435,11 +437,18 @@ fn check_accepted(status: &Status) -> Result<()> {
     else {
         return Ok(());
     };
+    let is_wrong_secret = |error: &&Error| error.code == KeyError::WrongSecret.code();
+    let cause = match status.error.as_ref().filter(is_wrong_secret) {
+        Some(cause) => format!("{}: {cause}; ", cause.code),
+        None => String::new(),
+    };
+    let items = match status.refused.len() {
+        1 => "1 item is".to_owned(),
+        count => format!("{count} items are"),
+    };
     let message = format!(
-        "the edits of {} items were rejected or are held back (see `status.refused`), such as {:?} with {}: {error}",
-        status.refused.len(),
-        key.sort_key,
-        error.code
+        "{cause}{items} not synced (see `status.refused`), such as {:?} with {}: {error}",
+        key.sort_key, error.code
     );
     Err(Error::conflict(code::UNSENT, message))
 }

@@ -18,6 +18,7 @@ mod encryption;
 mod events;
 mod indexer;
 pub(crate) mod leader;
+mod plaintext;
 mod planner;
 mod receiver;
 mod remote;

@@ -15,7 +15,7 @@ use super::events::{Event, EventKind, Prune, Reset};
 use super::remote::{self, Watch};
 use super::session::Session;
 use super::term::{Failures, Term};
-use crate::encryption::KeyRing;
+use crate::encryption::{KeyRing, key_id_in};
 use crate::engine::runtime::Runtime;
 use crate::engine::tasks::{beside, race};
 use crate::file::batches::ReceiptRead;
@@ -868,6 +868,9 @@ fn store(step: &mut PartitionStep<'_, '_>, old: &Record, new: Record) -> Result<
         },
     )?;
     step.state.contended.retain(|key| *key != new.key);
+
+    let has_format = new.base.iter().any(|value| key_id_in(&value.0).is_some());
+    step.state.may_be_encrypted |= has_format && step.file.header.key_rings.is_none();
 
     let has_arrived = !new.base.is_empty() && (is_relisted || old.base.is_empty());
     if let Some(progress) = step.file.header.progress.as_mut().filter(|_| has_arrived) {

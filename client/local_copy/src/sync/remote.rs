@@ -26,6 +26,12 @@ pub(super) struct Watch {
     heard_at: Duration,
 }
 
+/// The response to a transaction that reads one item.
+#[derive(Deserialize)]
+struct Results {
+    results: [ListedItem; 1],
+}
+
 impl Watch {
     /// Watches the items of partitions. With `reverse`, a listing begins with the greatest sort keys.
     pub(super) fn of_partitions(
@@ -202,11 +208,6 @@ pub(super) async fn read_receipt(
     partition_key: &str,
     key: &str,
 ) -> Result<ReceiptRead> {
-    #[derive(Deserialize)]
-    struct Results {
-        results: [ListedItem; 1],
-    }
-
     let query = vec![
         ("transact", String::new()),
         ("stamp", partition_key.to_owned()),
@@ -223,6 +224,13 @@ pub(super) async fn read_receipt(
         item: item.into_remote(),
         stamp: Some(stamp_in(&response, ErrorKind::Unavailable)?),
     })
+}
+
+pub(super) async fn has_item(runtime: &Runtime, partition_key: &str, key: &str) -> Result<bool> {
+    let body = json!({"ops": [{"sk": key, "get": true}]});
+    let response = transact(runtime, partition_key, body.to_string()).await?;
+    let Results { results: [item] } = parse(&response.body)?;
+    Ok(item.into_remote().exists())
 }
 
 /// Deletes a receipt that no file uses any more, so the request is as safe to retry as a read.

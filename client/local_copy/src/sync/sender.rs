@@ -5,7 +5,8 @@ use std::convert::Infallible;
 use std::mem;
 use std::time::Duration;
 
-use super::encryption::sealed;
+use super::encryption::{has_become_readable, sealed};
+use super::plaintext;
 use super::planner::Planner;
 use super::remote;
 use super::session::Session;
@@ -135,21 +136,25 @@ impl<'a> Sender<'a> {
 
     async fn send(&mut self) -> Result<()> {
         let runtime = &self.term.runtime;
+        let mut is_encrypted = false;
         if let Some(ring) = self.term.ring() {
             // A member may have been removed, or the server may have lost the newest key.
             self.term.read_ring(ring).await?;
-            if runtime
-                .timeout(limits::RING_WAIT_MAX, runtime.until(|| self.may_send()))
-                .await
-                .is_none()
-            {
+        } else if self.looks_encrypted()? {
+            is_encrypted = plaintext::has_ring(runtime, self.session.key()).await?;
+        }
+        if !self.may_send() {
+            let caught_up = runtime.until(|| self.may_send());
+            let Some(()) = runtime.timeout(limits::RING_WAIT_MAX, caught_up).await else {
                 return Ok(());
-            }
+            };
         }
 
-        let Some(Prepared { batch, writes }) = self.partition.write(|step| self.prepare(step))?
-        else {
-            // All unsent items are held back at another device's request.
+        let prepared = self
+            .partition
+            .write(|step| self.prepare(step, is_encrypted))?;
+        let Some(Prepared { batch, writes }) = prepared else {
+            // The unsent items are held back, for example at another device's request.
             runtime.sleep(limits::BATCH_DELAY).await;
             return Ok(());
         };
@@ -187,9 +192,24 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
-    fn prepare(&mut self, step: &mut PartitionStep<'_, '_>) -> Result<Option<Prepared>> {
+    fn looks_encrypted(&self) -> Result<bool> {
+        let state = self.partition.state();
+        if !state.may_be_encrypted {
+            return Ok(false);
+        }
+        self.partition
+            .read(|rows| plaintext::looks_encrypted(rows, &state))
+    }
+
+    /// Saves the next batch, or rejects its items if the partition `is_encrypted` and the local copy is not.
+    fn prepare(
+        &mut self,
+        step: &mut PartitionStep<'_, '_>,
+        is_encrypted: bool,
+    ) -> Result<Option<Prepared>> {
         let now = self.term.runtime.now();
-        let turns = &mut self.session.flags().turns;
+        let mut flags = self.session.flags();
+        let turns = &mut flags.turns;
         for record in step
             .records(turns.lost(1))?
             .iter()
@@ -199,6 +219,23 @@ impl<'a> Sender<'a> {
         }
         let records = self.planner.choose(step, turns.held(now.monotonic))?;
         if !mem::take(&mut turns.must_ask) && records.is_empty() {
+            return Ok(None);
+        }
+
+        if is_encrypted {
+            for record in &records {
+                step.refuse(&record.key, &plaintext::refusal())?;
+            }
+            return Ok(None);
+        }
+
+        if self.cancel_needless_discards(step, &records)? {
+            // The items are reported as unreadable again, until the receiver has opened them. As after a batch, a call
+            // of `sync` waits for that.
+            flags.tried_key_count = 0;
+            drop(flags);
+            self.session.restart_watch();
+            self.note_batch();
             return Ok(None);
         }
 
@@ -221,6 +258,26 @@ impl<'a> Sender<'a> {
 
         writes.push(receipt_write(step, &batch, &receipt));
         Ok(Some(Prepared { batch, writes }))
+    }
+
+    /// Cancels the discards among `records` that would remove a value for which the key has arrived since. Returns
+    /// whether there were any.
+    fn cancel_needless_discards(
+        &self,
+        step: &mut PartitionStep<'_, '_>,
+        records: &[Record],
+    ) -> Result<bool> {
+        let Some(ring) = self.term.ring() else {
+            return Ok(false);
+        };
+        let mut has_cancelled = false;
+        for record in records {
+            if has_become_readable(ring, self.session.key(), record) {
+                step.modify(&record.key, |record| record.discards_unreadable = false)?;
+                has_cancelled = true;
+            }
+        }
+        Ok(has_cancelled)
     }
 
     fn confirmed(&mut self, batch: &Batch, stamp: &str) -> Result<()> {

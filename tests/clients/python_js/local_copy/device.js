@@ -187,7 +187,8 @@ const application = {
   },
 
   async feedRead(limit) {
-    await feed.sync()
+    // `next` must report unreadable items by itself.
+    await feed.sync().catch((error) => error.code === 'Unsent' || Promise.reject(error))
     const signal = AbortSignal.timeout(1000)
     feedChanges = await feed.next({ limit, signal })
       .catch((error) => (error === signal.reason ? [] : Promise.reject(error)))

@@ -332,7 +332,12 @@ class Application:
         self.feed = ChangeFeed.open(source, file, include=ending_with(include), encryption=self.key_ring)
 
     def feedRead(self, limit):
-        self.feed.local_copy.sync()
+        try:
+            self.feed.local_copy.sync()
+        except K2VError as error:
+            # `read` must report unreadable items by itself.
+            if error.code != "Unsent":
+                raise
         self.delivered = self.feed.read(limit, timeout=0)
         return [[each.item.partition_key, each.item.sort_key, texts_of(each.item)] for each in self.delivered]
 

@@ -1,8 +1,10 @@
 """Scenarios for end-to-end encryption. The backend has no key here, so `user.partition` shows ciphertext."""
 
+from functools import partial
+
 from .catalogue import for_each_kind, with_both_kinds
 from .devices import Device
-from .ring import CODE, OVERHEAD_BYTES, Ring, key_id_of
+from .ring import CODE, OVERHEAD_BYTES, VERSION, Ring, key_id_of
 from .store import WAIT_SECONDS_MAX, User, wait_until
 
 OTHER_CODE = "0000-0000-0000-0000-0000-0000-0000"
@@ -79,6 +81,73 @@ def an_encrypted_copy_never_syncs_without_its_key(user: User, kind) -> None:
     device.call("set", {"tea": "green"})
     wait_until("the tab with the key sends", lambda: user.partition.get("tea").values)
     assert kind(**options).sync() == {"milk": ["edited without the key"], "tea": ["green"]}
+
+
+@for_each_kind
+def a_new_device_that_forgets_encryption_sends_no_plaintext(user: User, kind) -> None:
+    options = store_ring(user)
+    writer = kind(**options)
+    writer.call("set", {"milk": "secret"})
+    writer.sync()
+    stored = ciphertext(user, "milk")
+
+    for scope in ({}, {"prefix": user.prefix}):
+        device = kind(merge=None, **scope)
+        assert device.call("sync", WAIT_SECONDS_MAX) is True
+        device.link.set_up(False)
+        call = partial(device.call_in, user.partition) if scope else device.call
+        call("set", {"milk": "leak", "tea": "leak"})
+        for _ in range(2):
+            device.link.set_up(True)
+            assert device.call("sync", WAIT_SECONDS_MAX) == "Unsent"
+            status = device.call("status")
+            assert [*status["refused"].values()] == ["NeedsKey"] * 2 and status["unsent"] == 2
+            assert ciphertext(user, "milk") == stored and not user.partition.get("tea").values
+            device.restart()
+        device.link.set_up(False)
+
+    # An edit from before the first sync is kept too, and a stray plain value does not lift the protection.
+    writer.call("set", {"rice": "secret"})
+    writer.sync()
+    user.partition.set("stray", b"plain")
+    early = kind(merge=None)
+    early.link.set_up(False)
+    early.call("erase", True)
+    early.restart()
+    early.call("set", {"tea": "leak"})
+    early.link.set_up(True)
+    assert early.call("sync", WAIT_SECONDS_MAX) == "Unsent"
+    assert refused(early) == {"tea": "NeedsKey"} and not user.partition.get("tea").values
+
+
+@for_each_kind
+def plain_values_that_look_encrypted_keep_syncing(user: User, kind) -> None:
+    def edit(key: str) -> None:
+        device.call("set", {key: "plain"})
+        assert device.call("sync", WAIT_SECONDS_MAX) is True
+        assert user.partition.get(key).value() == b"plain"
+
+    def store(*keys: str) -> None:
+        user.partition.set_many({key: VERSION + bytes(OVERHEAD_BYTES) + key.encode() for key in keys})
+        assert device.call("sync", WAIT_SECONDS_MAX) is True
+
+    # Without a ring, all values may have one header. The credentials do not cover every place for a ring.
+    device = kind(merge=None)
+    store("1", "2")
+    edit("a")
+    edit("b")
+
+    # Under a ring, such values may be up to half of a partition.
+    store_ring(user)
+    edit("c")
+    device = kind(merge=None)
+    edit("d")
+
+    # A device that has written here before also accepts an only value that begins like ciphertext.
+    for key in "2abcd":
+        user.partition.delete(key)
+    store("1")
+    edit("e")
 
 
 @for_each_kind
@@ -160,6 +229,56 @@ def a_discard_spares_an_unreadable_value_that_arrives_later(user: User, kind) ->
 
     user.partition.delete("drink")
     assert device.sync() == {} and not refused(device)
+
+
+@for_each_kind
+def a_discard_spares_a_value_that_has_become_readable(user: User, kind) -> None:
+    options = store_ring(user)
+    changer = kind(**options)
+    changer.call("set", {"edited": "tea"})
+    changer.sync()
+    devices = [kind(**options), kind(**options, prefix=user.prefix)]
+    for device in devices:
+        device.sync()
+
+    code = changer.call("newSecret")
+    changer.call("ring", "changeSecret", code)
+    enter_secret(changer, code)
+    changer.call("set", {"edited": "green tea", "new": "milk"})
+    expected = changer.sync()
+
+    for device in devices:
+        call = partial(device.call_in, user.partition) if "prefix" in device.options else device.call
+        assert device.call("sync", WAIT_SECONDS_MAX) == "Unsent"
+        assert device.call("status")["error"] == "WrongSecret"
+        for key in ("edited", "new"):
+            call("discardUnreadable", key)
+        assert device.call("sync", WAIT_SECONDS_MAX) == "WrongSecret"
+
+        enter_secret(device, code)
+        assert device.call("sync", WAIT_SECONDS_MAX) is True, refused(device)
+        assert call("entries") == changer.sync() == expected
+
+
+@for_each_kind
+def a_change_feed_reports_an_unreadable_item_and_delivers_it_once_it_is_readable(user: User, kind) -> None:
+    backend = kind(**store_ring(user))
+    ring = stored_ring(user)
+    album = user.album("album")
+    album.set("old", ring.seal(album.key, "old", b"tea"))
+    rotated = ring.rotate()
+    album.set("new", ring.seal(album.key, "new", b"milk"))
+
+    # The readable changes come first, so that one item cannot stop the feed.
+    backend.open_feed()
+    assert backend.call("feedRead", 10) == [[album.key, "old", ["tea"]]]
+    backend.call("feedAck")
+    assert backend.call("feedRead", 10) == "Unreadable"
+
+    user.store.bucket[ring.partition_key].set("ring", rotated)
+    wait_until("it is delivered", lambda: backend.call("feedRead", 10) == [[album.key, "new", ["milk"]]])
+    backend.call("feedAck")
+    assert backend.call("feedRead", 10) == []
 
 
 @for_each_kind

@@ -62,7 +62,8 @@ class ChangeFeed:
         """Waits for changes that are not acknowledged, and returns up to `limit` of the oldest.
 
         The same changes are returned again until they are acknowledged. Returns an empty list if `timeout` seconds pass
-        first. Keeps waiting through outages and rate limiting, and raises other errors, such as `Denied`.
+        first. Keeps waiting through outages and rate limiting, and raises other errors, such as `Denied`. An item that
+        cannot be decrypted raises `Unreadable` whenever no other change is queued, and is delivered once readable.
         """
         limit = min(arguments.count("limit", limit, least=1), sys.maxsize)
         deadline = time.monotonic() + (math.inf if timeout is None else arguments.seconds_or_zero("timeout", timeout))

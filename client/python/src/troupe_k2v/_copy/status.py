@@ -77,6 +77,7 @@ class SyncStatus:
     * `MaybeSent`: the server may already have the edit, so the item is held back until `set`, `delete` or `revert`.
     * `HeldBack`: the edit waits for another edit of the same `set_many`.
     * `NeedsMerge`: a conflict is waiting for a process that has a `merge` function.
+    * `NeedsKey`: the partition is encrypted, and the local copy was created without `encryption`.
     * `Unreadable`: the key ring cannot decrypt the server's value. See `LocalCopy.discard_unreadable`.
     """
     error: SyncError | None
