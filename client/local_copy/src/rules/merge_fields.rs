@@ -1,8 +1,9 @@
 //! The stock merge function for JSON objects.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
 use crate::{Base, CallbackError, Conflict};
@@ -57,30 +58,40 @@ fn merge(base: &Object, local: &Object, remote: &Object) -> Option<Object> {
 }
 
 fn parse(bytes: &Bytes) -> Option<Object> {
-    let mut document: Value = serde_json::from_slice(bytes).ok()?;
-    normalize(&mut document)?;
-    document.sort_all_objects();
-    match document {
+    // This also limits the depth of the document, and thus the recursion of `normalized`.
+    serde_json::from_slice::<Object>(bytes).ok()?;
+    match normalized(serde_json::from_slice(bytes).ok()?)? {
         Value::Object(object) => Some(object),
         _ => None,
     }
 }
 
-/// Gives equal numbers one form, such as 1 for 1.0. Returns `None` if a number may have been rounded.
-fn normalize(value: &mut Value) -> Option<()> {
-    match value {
-        Value::Array(values) => values.iter_mut().try_for_each(normalize),
-        Value::Object(fields) => fields.values_mut().try_for_each(normalize),
-        Value::Number(number) => {
-            let number = number.as_f64().filter(|number| number.abs() < INEXACT)?;
-            *value = if number.fract() == 0.0 {
+/// Sorts the names, and gives equal numbers one form, such as 1 for 1.0. Returns `None` if a number may be rounded.
+///
+/// The numbers are parsed from their text, because `serde_json` may be wrong in the last bit of a fraction.
+fn normalized(json: &RawValue) -> Option<Value> {
+    let text = json.get();
+    match text.as_bytes().first()? {
+        b'{' => {
+            let fields: BTreeMap<String, &RawValue> = serde_json::from_str(text).ok()?;
+            let field = |(name, value)| Some((name, normalized(value)?));
+            let object: Option<Object> = fields.into_iter().map(field).collect();
+            object.map(Value::Object)
+        }
+        b'[' => {
+            let values: Vec<&RawValue> = serde_json::from_str(text).ok()?;
+            values.into_iter().map(normalized).collect()
+        }
+        b'-' | b'0'..=b'9' => {
+            let number = text.parse::<f64>().ok();
+            let number = number.filter(|number| number.abs() < INEXACT)?;
+            Some(if number.fract() == 0.0 {
                 (number as i64).into()
             } else {
                 number.into()
-            };
-            Some(())
+            })
         }
-        Value::Null | Value::Bool(_) | Value::String(_) => Some(()),
+        _ => serde_json::from_str(text).ok(),
     }
 }
 
