@@ -280,6 +280,9 @@ export interface LocalItems {
    *
    * The edit is on disk when the call returns. If the device's storage is full, this and every
    * other edit throws a `K2VError` with the code `DeviceFull`, and changes nothing.
+   *
+   * Throws `Conflict` with the code `NotDownloaded` if `include` has dropped the item's partition
+   * since the application saw the item.
    */
   set(sortKey: string, value: Value, options?: { basedOn?: LocalItem }): Promise<void>
   /**
@@ -338,7 +341,7 @@ declare class Copy<Key> extends EventTarget {
    *
    * The server deletes the source only together with or after the write of the target. If another
    * device has edited the source meanwhile, its version stays, without a call of `merge`. Reverting
-   * the target restores the source.
+   * the target restores the source, as a sibling of any value that the source has got since.
    */
   move(from: Key, to: Key): Promise<void>
   /**
@@ -480,8 +483,12 @@ export interface FeedChange extends Content {
 /**
  * A durable queue of the changes under a prefix, for a backend that keeps another system up to
  * date. It begins with all items, and then delivers only changes, also after a long absence. It
- * stores a copy of the items, and never writes to the server. If the server loses writes, the feed
- * delivers the items that have gone back.
+ * stores a copy of the items, and never writes them to the server. If the server loses writes, the
+ * feed delivers the items that have gone back. The items of a partition that `include` no longer
+ * accepts are delivered as deleted.
+ *
+ * A feed whose key ring has the recovery code writes that ring back if the server has lost keys. Give
+ * the feed an invitation instead, and it never writes.
  */
 export class ChangeFeed {
   private constructor()

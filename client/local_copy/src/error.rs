@@ -85,6 +85,8 @@ pub mod code {
     pub const NO_CREDENTIALS: &str = "NoCredentials";
     /// The item to move does not exist.
     pub const NO_SUCH_KEY: &str = "NoSuchKey";
+    /// The item's partition has left the device since the application read the item.
+    pub const NOT_DOWNLOADED: &str = "NotDownloaded";
     /// The file was created without encryption, and cannot be opened with a key ring.
     pub const NOT_ENCRYPTED: &str = "NotEncrypted";
     /// The write would exceed a quota.

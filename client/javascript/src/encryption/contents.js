@@ -87,7 +87,9 @@ export class Contents {
   merged({ keys = {}, members = {}, revoked = [] }) {
     const union = { ...this.keys }
     for (const [id, added] of Object.entries(keys)) {
-      const { key, generation } = union[id] ?? added
+      // A thief may have chosen the bytes of a distrusted key.
+      const isReplaced = union[id]?.generation === 0 && added.generation > 0
+      const { key, generation } = isReplaced ? added : union[id] ?? added
       union[id] = { generation: Math.max(generation, added.generation), key }
     }
     return new Contents({

@@ -49,6 +49,8 @@ export class Keys extends EventTarget {
   add(contents) {
     if (this.contents.includes(contents)) return
     this.contents = this.contents.merged(contents)
+    // A trusted key may have replaced a distrusted key with the same id.
+    this.#ciphers.clear()
     this.dispatchEvent(new Event('change'))
   }
 

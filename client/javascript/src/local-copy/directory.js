@@ -19,6 +19,7 @@ import { Network } from './network.js'
 import { PartitionDisk } from './partition-disk.js'
 import { proofOf } from './position.js'
 import { refuseOtherStore } from './receiver.js'
+import { Record } from './record.js'
 import { LOOKUP } from './rows.js'
 import { Session } from './session.js'
 import { hasSendable, isPending } from './state.js'
@@ -227,7 +228,7 @@ class Directory {
   #wake(key) {
     const visit = this.#visits.get(key)
     if (visit) visit.isChanged = true
-    else if (this.#includes(key)) this.#due.add(key)
+    else if (this.#includes(key) !== false) this.#due.add(key)
     else return false
     return true
   }
@@ -372,14 +373,21 @@ class Directory {
         let range = KeyRange.of(), page;
         (page = await step.database.page(range, STEP_MAX.items)).length;
       ) {
-        for (const record of page) step.changed.add(record.key)
+        for (const { key: sortKey } of page) {
+          step.changed.add(sortKey)
+          // A feed would miss a later deletion of the item, so its reader must forget the item now.
+          const deleted = new Record({ key: sortKey, queued: commit.revision })
+          if (commit.options.isFeed) commit.put(key, deleted)
+        }
+        step.state.droppedAt = commit.revision
         range = range.after(page.at(-1).key)
       }
       commit.clear('items', key)
       forgetStore(step)
       Object.assign(step.state, { size: 0, recovery: undefined, forgettingAfter: undefined })
       // A device that has written keeps its receipt, so that it need not leave another behind.
-      if (!step.state.batches) commit.removeState(key)
+      // `droppedAt` must stay too, for the edits that are based on earlier reads.
+      if (!step.state.batches && !step.state.droppedAt) commit.removeState(key)
     })
     this.#unwanted.delete(key)
     this.#candidates.delete(key)

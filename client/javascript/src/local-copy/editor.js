@@ -79,6 +79,7 @@ export class Editor {
       for (const [at, old] of (await step.records(keys)).entries()) {
         const [key, local] = edits[at]
         const read = (given.get(key) ?? bases.get(key))?.read
+        if (read) checkNotDropped(old, read, step.state.droppedAt)
         const isConcurrent = read && old.hasChangedSince(read, now, this.#instance)
         const outcome = isConcurrent && old.mergedEdit(read, local, now, this.#merger(merges, old))
         if (isConcurrent && !outcome) continue
@@ -134,18 +135,19 @@ export class Editor {
   revert(sortKey) {
     return this.#run([sortKey], async (step) => {
       const [record] = await step.records([sortKey])
-      for (const source of await moves.sourcesOf(step, record)) {
-        if (source.record.isWaiting) this.#revert(source.step, source.record)
-      }
+      const waiting = (await moves.sourcesOf(step, record)).filter(({ record }) => record.isWaiting)
+      for (const source of waiting) this.#revert(source.step, source.record)
 
       const written = new Map()
-      for (
-        const old of await step.records([sortKey, ...await groups.prepareRevert(step, record)])
-      ) {
+      const deletions = await groups.prepareRevert(step, record)
+      for (const old of await step.records([sortKey, ...deletions])) {
         const reverted = this.#revert(step, old)
         if (!this.#seen.lastRead(old.key)) continue
         written.set(old.key, reverted.read(this.#expiryTime(), step.revision))
       }
+
+      const restored = [...waiting, ...deletions.map((key) => ({ step, key }))]
+      await moves.returnToOrigin(step, record, restored, this.#instance)
       return written
     })
   }
@@ -314,6 +316,26 @@ export class Editor {
       for (const basis of [bases.get(key), given?.get(key)]) if (basis) basis.read = read
     }
   }
+}
+
+/**
+ * Throws if an item has left the device with its partition since `read`. An edit would take that for
+ * a deletion.
+ *
+ * @param {Record} record
+ * @param {Read} read
+ * @param {number | undefined} droppedAt
+ */
+function checkNotDropped(record, read, droppedAt) {
+  const isEarlier = droppedAt !== undefined && read.revision < droppedAt
+  const hadValues = read.values?.length !== 0
+  const isMissing = !record.local.length && !record.isUnsent
+  if (!(isEarlier && hadValues && isMissing)) return
+
+  const why =
+    'its partition has left this device since it was read: include the partition, and sync'
+  const message = `${JSON.stringify(record.key)} cannot be edited, because ${why}`
+  throw new Conflict(message, { code: 'NotDownloaded' })
 }
 
 class PendingEdit {

@@ -60,9 +60,10 @@ export class Encryption {
     this.#keys = keys
   }
 
-  /** The number of known keys. An unreadable value can only become readable when it grows. */
-  get keyCount() {
-    return Object.keys(this.#keys.contents.keys).length
+  /** A number that grows with the known keys. Only then can an unreadable value become readable. */
+  get keyVersion() {
+    const { keys, trustedIds } = this.#keys.contents
+    return Object.keys(keys).length + trustedIds.length
   }
 
   /**
@@ -132,7 +133,7 @@ export class Encryption {
       tokens: item ? Item.valueTokensOf(item) : [],
       etag: etagOf(item),
     }))
-    const { keyCount } = this
+    const { keyVersion } = this
     const opened = await this.#opened(partitionKey, sealed)
 
     const lacksKey = (/** @type {Sealed} */ { key, bytes }) =>
@@ -141,7 +142,7 @@ export class Encryption {
       // A ring that cannot be read must not hold up the other items. `#watchRing` tries again.
       await within(RING_WAIT_MAX_MS, signal, this.readRing.bind(this)).catch(() => {})
     }
-    return this.keyCount === keyCount ? opened : await this.#opened(partitionKey, sealed)
+    return this.keyVersion === keyVersion ? opened : await this.#opened(partitionKey, sealed)
   }
 
   /**

@@ -141,7 +141,7 @@ export class Intake {
       advance(state.position, cursor, { isReady: true })
       state.contended.clear()
       step.commit.state.clockOffsetMs = this.#session.caller.now() - Date.now()
-      state.progress = state.recovery = undefined
+      state.progress = state.recovery = state.droppedAt = undefined
       await batches.endInheritance(step)
       await history.takeCheckpoint(step)
     })
@@ -152,8 +152,8 @@ export class Intake {
   /** Decrypts the unreadable items again, if the key ring has grown since the last attempt. */
   async #retryUnreadable() {
     const { options: { encryption }, partitionKey, state } = this.#disk
-    const keyCount = encryption?.keyCount
-    if (keyCount === this.#session.triedKeyCount) return
+    const keyVersion = encryption?.keyVersion
+    if (keyVersion === this.#session.triedKeyVersion) return
 
     const keys = unreadableKeys(state)
     while (keys.length) {
@@ -162,7 +162,7 @@ export class Intake {
       if (await this.#hasConflicts(items)) await this.#checkForCopies()
       await this.#mergeAndStore(items)
     }
-    this.#session.triedKeyCount = keyCount
+    this.#session.triedKeyVersion = keyVersion
   }
 
   /**

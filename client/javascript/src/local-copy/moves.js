@@ -3,8 +3,12 @@
 // Within a partition, the deletion and the write form a group (see groups.js). Between partitions,
 // and for an item with siblings, which takes several batches, the deletion waits instead. The
 // commit in which the target has nothing more to send releases the deletion.
+//
+// A new value at the source does not wait, because the two writes of a swap would wait for each
+// other. The target remembers its `origin` instead, to which a revert returns the moved values.
 
 import * as groups from './groups.js'
+import { NOT_ARRIVING, without } from './record.js'
 
 /**
  * @typedef {import('./record.js').Record} Record
@@ -37,11 +41,13 @@ export async function store(source, target, valueCount) {
 
   const [replaced] = await target.step.records([target.key])
   const movedFrom = [...replaced.movedFrom, ...sources.map(placeOf)]
-  target.step.store(replaced, target.edit(replaced).with({ group }), { movedFrom })
+  const isOnServer = moved.isSent || moved.base.length > 0 || moved.forgotten.length > 0
+  const origin = moved.origin ?? (isOnServer ? placeOf(source) : undefined)
+  target.step.store(replaced, target.edit(replaced).with({ group, origin }), { movedFrom })
 
   for (const side of sources) {
     const [old] = await side.step.records([side.key])
-    const record = side === source ? source.edit(old) : old
+    const record = side === source ? source.edit(old).with(NOT_ARRIVING) : old
     const move = { to: placeOf(target), isWaiting: !tied.includes(side) }
     side.step.store(old, record.with({ group }), { move, movedFrom: [] })
   }
@@ -64,6 +70,26 @@ export async function sourcesOf(step, { key: targetKey, movedFrom }) {
     if (isCurrent) sources.set(record, { step: sourceStep, key, record })
   }
   return [...sources.values()]
+}
+
+/**
+ * Returns the values that were moved to the reverted record `target` to their origin, unless the
+ * origin is among the items whose deletions were `restored`.
+ *
+ * @param {Step} step
+ * @param {Record} target
+ * @param {Side[]} restored
+ * @param {string} instance
+ */
+export async function returnToOrigin({ commit }, target, restored, instance) {
+  if (!target.origin) return
+  const [partitionKey, key] = target.origin
+  const step = await commit.step(partitionKey)
+  if (restored.some((side) => side.step === step && side.key === key)) return
+
+  const [old] = await step.records([key])
+  if (!without(target.arriving, old.local).length) return
+  step.store(old, old.returnedFrom(target, step.nextEdit(instance)), { move: null })
 }
 
 /**

@@ -84,7 +84,7 @@ export class Receiver {
     session.reportSilence(signal, () => this.isReady)
     // Without any key, the whole listing would be stored as unreadable.
     const { encryption } = session.disk.options
-    if (encryption?.keyCount === 0) await this.#network.diagnosed(encryption.readRing(signal))
+    if (encryption?.keyVersion === 0) await this.#network.diagnosed(encryption.readRing(signal))
     const endTurn = await this.#network.takeTurn(signal)
     const watch = new OwnWatch(this.#network, endTurn, signal, { mayStayOpen: !this.#visit })
     await this.#checkReceipt(signal)

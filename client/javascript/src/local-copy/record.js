@@ -17,6 +17,9 @@ export const ABSENT = 'absent'
 
 const READABLE = { unreadable: undefined, discardsUnreadable: false }
 
+/** The fields of a record that is not the unsent target of a move. */
+export const NOT_ARRIVING = { arriving: [], origin: undefined }
+
 /** The state of one item in a local copy. Records are immutable: methods return a new record. */
 export class Record {
   key
@@ -37,6 +40,11 @@ export class Record {
   base = []
   baseExpires = []
   etag = ABSENT
+  /**
+   * Whether `etag` is older than `base`, because the device's own write has not come back through a
+   * watch yet.
+   */
+  hasOldEtag = false
   /**
    * If `base` has several values: for each value, the causality token that covers only that value.
    */
@@ -127,6 +135,20 @@ export class Record {
    */
   movedFrom = []
   /**
+   * The values that were moved here, and that have not been written yet. They are written even if
+   * `base` has them, because only a new ETag stops another device from deleting them here for a move
+   * of its own.
+   *
+   * @type {string[]}
+   */
+  arriving = []
+  /**
+   * The place at which the server had the `arriving` values.
+   *
+   * @type {import('./moves.js').Place | undefined}
+   */
+  origin = undefined
+  /**
    * The lookups that indexes.js has derived from `local`.
    *
    * @type {string[]}
@@ -140,12 +162,13 @@ export class Record {
   }
 
   /**
-   * Whether the item needs to be written, because its values differ from the server's, or because
-   * the edit removes an expiry or unreadable values.
+   * Whether the item needs to be written, because its values differ from the server's or were moved
+   * here, or because the edit removes an expiry or unreadable values.
    */
   get differs() {
     const endsExpiry = this.#isSetToLast && this.#baseExpiry(this.own[0]) !== null
-    return !same(this.local, this.base) || endsExpiry || this.discardsUnreadable
+    return !same(this.local, this.base) || endsExpiry || this.discardsUnreadable ||
+      this.#arrivals.length > 0
   }
 
   get isUnsent() {
@@ -287,12 +310,23 @@ export class Record {
     const record = this.with({
       local: union(moved.values, unseen, this.#hidden(now)),
       own: moved.values.slice(0, 1),
+      arriving: moved.values,
       expires: latest(moved.expires),
       isInDoubt: false,
       expectsMerge: hasMerge,
       edits: this.#editsWith(edit),
     })
     return record.#withDeferredReviewed(edit)
+  }
+
+  /** Returns the record with the values that were moved from here to `target` as more siblings. */
+  returnedFrom(target, edit) {
+    const expiries = this.local.map((value) => this.expiryOf(value))
+    return this.with({
+      local: union(this.local, target.arriving),
+      expires: latest([...expiries, target.expires]),
+      edits: this.#editsWith(edit),
+    })
   }
 
   /**
@@ -312,7 +346,7 @@ export class Record {
       forgotten: [],
       hasLostDeletion: false,
     }
-    const flags = { isInDoubt: false, discardsUnreadable: false }
+    const flags = { isInDoubt: false, discardsUnreadable: false, ...NOT_ARRIVING }
     return this.with({ ...stored, ...flags, own: [], edits: this.#editsWith(edit) })
   }
 
@@ -324,7 +358,8 @@ export class Record {
     const { key, local, own, expires, isSent, wasTried, isInDoubt, expectsMerge } = this
     const forgotten = this.isRecovering ? this.forgotten : this.base
     const flags = { isSent, wasTried, isInDoubt, expectsMerge }
-    return new Record({ key, local, own, expires, forgotten, ...flags })
+    const { arriving, origin } = this
+    return new Record({ key, local, own, expires, forgotten, arriving, origin, ...flags })
   }
 
   /**
@@ -333,7 +368,8 @@ export class Record {
    */
   rebased(sent) {
     const baseExpires = sent.map(() => this.expires)
-    return this.with({ base: sent, baseExpires, own: without(this.own, sent) })
+    const unsent = { own: without(this.own, sent), arriving: without(this.arriving, sent) }
+    return this.with({ base: sent, baseExpires, hasOldEtag: true, ...unsent })
   }
 
   /**
@@ -349,13 +385,22 @@ export class Record {
     if (item.unreadable) return this.#receivedUnreadable(item)
     if (this.unreadable) return this.with(READABLE).received(item, merge, { replaced, mayBeSent })
 
+    // Another device may have moved the item back here, and deleted it at the target of this
+    // device's move.
+    if (this.move && this.#isSupersededBy(item)) return new Record({ key: this.key }).received(item)
+
     const { values, expires: baseExpires, etag, tokens } = item
+    // `merge` would take a moved value that the server has here already for no edit, or for a
+    // second edit.
+    const mayMerge = !this.#arrivals.some((value) => [...this.base, ...values].includes(value))
+    const expectsMerge = this.expectsMerge && mayMerge
+
     const isRecovering = this.isRecovering || replaced.length > 0
     let remote = isRecovering ? this.#withoutLoss(values, replaced) : values
     let known = isRecovering ? this.#basedOnForgotten() : this
 
     known = known.#afterMaybeSent(remote).#withoutOutlived(remote)
-    if (mayBeSent && this.expectsMerge && known.#conflictsWith(remote)) {
+    if (mayBeSent && expectsMerge && known.#conflictsWith(remote)) {
       // The two sides become siblings with an unknown base. Equal sides cannot, so their merge is
       // held back instead.
       if (same(remote, known.local)) {
@@ -365,10 +410,10 @@ export class Record {
         known = known.rebased(known.local)
       }
     }
-    const lacksMerge = this.expectsMerge && !merge
+    const lacksMerge = expectsMerge && !merge
     if (lacksMerge && known.#conflictsWith(remote)) return this.with({ deferred: item })
 
-    const record = known.#reconciled(remote, merge)
+    const record = known.#reconciled(remote, mayMerge ? merge : undefined)
     const keepsExpiry = record.#isSetToLast || same(without(values, remote), values)
     const mustWriteBack = !same(values, remote) && !same(values, record.local)
     return new Record({
@@ -387,6 +432,8 @@ export class Record {
       conflict: record.knowsBaseOf(record.local) || record.knowsBaseOf(remote)
         ? record.conflict
         : [],
+      arriving: record.arriving,
+      origin: record.origin,
       edits: this.edits.slice(-1),
     })
   }
@@ -396,7 +443,7 @@ export class Record {
     if (this.unreadable) {
       return this.#hasReadableSibling ? [] : [...this.own, ...this.local].slice(0, 1)
     }
-    return [...this.own, ...without(this.local, this.base)].slice(0, 1)
+    return [...this.own, ...without(this.local, this.base), ...this.#arrivals].slice(0, 1)
   }
 
   /**
@@ -436,6 +483,8 @@ export class Record {
       own: isOwn ? [] : this.own,
       base,
       baseExpires: base.map(expiryOf),
+      hasOldEtag: true,
+      arriving: without(this.arriving, write.values),
       tokens: [],
       forgotten: [],
       hasLostDeletion: false,
@@ -444,6 +493,17 @@ export class Record {
       ...READABLE,
       edits: this.edits.slice(-1),
     })
+  }
+
+  /** The moved values that must still be written. A later edit may have replaced some of them. */
+  get #arrivals() {
+    return this.arriving.filter((value) => this.local.includes(value))
+  }
+
+  /** Returns whether the server's `item` shows that somebody else has written it since `base`. */
+  #isSupersededBy(item) {
+    const knowsVersion = this.base.length > 0 && !this.hasOldEtag && !this.isRecovering
+    return knowsVersion && item.etag !== this.etag
   }
 
   get #hasReadableSibling() {
@@ -546,7 +606,7 @@ export class Record {
 
     const dropped = without(base, local)
     const added = without(local, base)
-    const kept = union(without(remote, dropped), added, own)
+    const kept = union(without(remote, dropped), added, own, this.#arrivals)
 
     // The server does not record the base of concurrent values, so keep it here for a later
     // `merge`.

@@ -173,7 +173,7 @@ export class Sender {
     if (!hasCancelled) return false
 
     // The items are reported as unreadable again, until the receiver has opened them.
-    this.#session.triedKeyCount = undefined
+    this.#session.triedKeyVersion = undefined
     this.#receiver.restart()
     return true
   }

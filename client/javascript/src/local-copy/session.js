@@ -21,7 +21,7 @@ export class Session {
   /** Whether `merge` has been called for the conflicts that earlier sessions left unmerged. */
   hasMergedBacklog = false
   /** The number of keys with which the unreadable items were last tried. */
-  triedKeyCount
+  triedKeyVersion
   /** Whether a batch was rejected with `AccessDenied`, and no batch has been applied since. */
   isWriteDenied = false
   #bestRank

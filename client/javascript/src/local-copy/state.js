@@ -80,6 +80,8 @@ export function newState(partitionKey) {
     forgettingAfter: undefined,
     /** The `Recovery` of history.js, during the listing after a watch was reset. */
     recovery: undefined,
+    /** The revision that has dropped the partition's items, until they are downloaded again. */
+    droppedAt: undefined,
     /**
      * The counters of history.js: how many times a record has got a new base, the version of the
      * newest checkpoint, and the number of writes for which the replaced values were noted.

@@ -3,7 +3,7 @@
 
 import { derive } from './indexes.js'
 import { RECEIPT_MAX } from './limits.js'
-import { same, sizeOf, withSent } from './record.js'
+import { NOT_ARRIVING, same, sizeOf, withSent } from './record.js'
 
 export const HELD_BACK = {
   name: 'Conflict',
@@ -29,6 +29,7 @@ const SETTLED = {
   edits: [],
   group: 0,
   movedFrom: [],
+  ...NOT_ARRIVING,
 }
 
 const MAYBE_SENT = {

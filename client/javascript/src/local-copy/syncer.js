@@ -96,7 +96,7 @@ export async function runSessions(term, begin, serve) {
 /** Restarts the watch when new keys may open unreadable items, which it then tries again. */
 async function retryUnreadable(session, receiver) {
   const { encryption } = session.disk.options
-  const hasNewKeys = () => encryption.keyCount !== session.triedKeyCount
+  const hasNewKeys = () => encryption.keyVersion !== session.triedKeyVersion
   for (;;) {
     await session.until((state) => receiver.isReady && hasNewKeys() && hasUnreadable(state))
     receiver.restart()

@@ -44,6 +44,10 @@ impl Contents {
     pub(super) fn merge(&mut self, other: &Self) {
         for (id, key) in &other.keys {
             let own = self.keys.entry(*id).or_insert(*key);
+            // A thief may have chosen the bytes of a distrusted key.
+            if own.generation == 0 && key.generation > 0 {
+                *own = *key;
+            }
             own.generation = own.generation.max(key.generation);
         }
         self.members.extend(other.members.clone());
@@ -104,6 +108,11 @@ impl Contents {
         self.current_members()
             .find(|(_, name)| *name == member)
             .map(|(secret, _)| secret)
+    }
+
+    /// Returns a number that grows when a key is added, and when a trusted key replaces a distrusted key.
+    pub(super) fn key_version(&self) -> usize {
+        self.keys.len() + self.trusted_keys().count()
     }
 
     fn trusted_keys(&self) -> impl Iterator<Item = (KeyId, DataKey)> {

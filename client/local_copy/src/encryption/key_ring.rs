@@ -8,7 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 use ring::hmac;
 
 use super::KeyError;
-use super::cipher::{Cipher, KeyId, derive, key_id_of};
+use super::cipher::{Bytes, Cipher, KeyId, derive, key_id_of};
 use super::contents::Contents;
 use super::secret::{Role, Secret};
 use super::update::{Change, RingUpdate};
@@ -39,8 +39,9 @@ struct Shared {
 pub(super) struct Known {
     pub secret: Secret,
     pub contents: Contents,
-    /// The derived keys, by partition key.
-    ciphers: HashMap<(KeyId, String), Arc<Cipher>>,
+    /// The derived keys, by their data keys and partition keys. The id alone is not enough, because a trusted key may
+    /// replace a distrusted key.
+    ciphers: HashMap<(KeyId, Bytes<32>, String), Arc<Cipher>>,
     hosts: Vec<Weak<dyn Host>>,
 }
 
@@ -167,19 +168,15 @@ impl KeyRing {
         self.cipher(id, partition_key)?.unseal(sort_key, value)
     }
 
-    /// Returns the number of known keys. An unreadable value can only become readable when this number grows.
-    pub(crate) fn key_count(&self) -> usize {
-        self.known().contents.keys.len()
+    /// Returns a number that grows with the known keys. Only then can an unreadable value become readable.
+    pub(crate) fn key_version(&self) -> usize {
+        self.known().contents.key_version()
     }
 
     /// Returns a number that grows with the ring's contents.
     pub(crate) fn size(&self) -> usize {
-        let Contents {
-            keys,
-            members,
-            revoked,
-        } = &self.known().contents;
-        keys.len() + members.len() + revoked.len()
+        let contents = &self.known().contents;
+        contents.key_version() + contents.members.len() + contents.revoked.len()
     }
 
     /// Returns whether `value` names a key that the ring lacks.
@@ -291,7 +288,7 @@ impl KeyRing {
         Ok(Arc::clone(
             known
                 .ciphers
-                .entry((id, partition_key.to_owned()))
+                .entry((id, data_key, partition_key.to_owned()))
                 .or_insert_with(derived),
         ))
     }

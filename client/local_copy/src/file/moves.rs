@@ -3,6 +3,9 @@
 //! A move writes its *target* and deletes its *source*. Within a partition, both edits form a group, which is sent
 //! atomically. Otherwise the deletion waits until the target has nothing more to send. If an unsent target is moved on,
 //! its sources wait for the new target, because the server may never get the item in the place between.
+//!
+//! A new value at the source does not wait, because the two writes of a swap would wait for each other. The target
+//! remembers its *origin* instead, to which a revert returns the moved values.
 
 use rusqlite::params;
 
@@ -10,7 +13,7 @@ use super::groups;
 use super::rows::{Rows, item_key_in};
 use super::step::{Cause, PartitionStep, Step};
 use crate::rules::record::{Departure, Editing, Record};
-use crate::rules::value::{Value, latest, union};
+use crate::rules::value::{Value, latest, without};
 use crate::{Error, ItemKey, Result, code};
 
 /// Moves the visible values of the item `from` to `to`, and returns the two new records. The moved values replace those
@@ -39,10 +42,13 @@ pub(crate) fn move_item(
         return Ok([source.clone(), source]);
     }
     let expires = latest(source.expiries_of(&values));
-    let values = union(&[&values, kept]);
+    let is_on_server = source.is_sent || !source.base.is_empty() || !source.forgotten.is_empty();
+    let place = || Box::new([from.partition_key.clone(), from.sort_key.clone()]);
+    let origin = source.origin.or_else(|| is_on_server.then(place));
 
     // Siblings need several batches, so their deletion cannot be in the same batch.
-    let is_atomic = from.partition_key == to.partition_key && values.len() == 1;
+    let has_one_value = values.len() == 1 && without(kept, &values).is_empty();
+    let is_atomic = from.partition_key == to.partition_key && has_one_value;
     let target = step.partition(&to.partition_key, |step| {
         let group = if is_atomic {
             groups::join(step, &[&from.sort_key, &to.sort_key])?
@@ -50,7 +56,8 @@ pub(crate) fn move_item(
             0
         };
         let old = step.record(&to.sort_key)?;
-        let mut new = old.edited(&values, expires, &step.next_edit(instance), editing);
+        let mut new = old.moved_here(&values, kept, expires, &step.next_edit(instance), editing);
+        new.origin = origin;
         new.group = new.group.max(group);
         step.store(
             &old,
@@ -88,6 +95,8 @@ pub(crate) fn move_item(
         let old = step.record(&from.sort_key)?;
         let mut new = old.edited(&[], None, &step.next_edit(instance), editing);
         new.departure = Some(departure);
+        new.arriving.clear();
+        new.origin = None;
         if is_atomic {
             new.group = target.group;
         }
@@ -97,6 +106,27 @@ pub(crate) fn move_item(
         link(step, from, to)?;
     }
     Ok([source, target])
+}
+
+/// Returns the values that were moved to the reverted record `target` to their origin, unless the origin is among the
+/// items whose deletions were `restored`.
+pub(crate) fn return_to_origin(
+    step: &mut Step<'_>,
+    target: &Record,
+    restored: &[ItemKey],
+    instance: &str,
+) -> Result<()> {
+    let Some([partition_key, sort_key]) = target.origin.as_deref() else {
+        return Ok(());
+    };
+    if restored.contains(&ItemKey::new(partition_key, sort_key)) {
+        return Ok(());
+    }
+    step.partition(partition_key, |step| {
+        let old = step.record(sort_key)?;
+        let new = old.returned_from(target, &step.next_edit(instance));
+        step.store(&old, new, Cause::Other).map(drop)
+    })
 }
 
 fn link(step: &mut Step<'_>, source: &ItemKey, target: &ItemKey) -> Result<()> {

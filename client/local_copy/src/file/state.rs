@@ -138,6 +138,9 @@ pub(crate) struct PartitionState {
     /// While the bases are cleared after a reset, the key after which items remain.
     pub(crate) forgetting_after: Option<String>,
     pub(crate) recovery: Option<Recovery>,
+    /// The file's count of changes after the partition's items were dropped, until they have been downloaded again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) dropped_at: Option<u64>,
     /// The number of times that a record has got a new base. See `history`.
     pub(crate) versions: i64,
     /// The version of the newest checkpoint.
@@ -241,6 +244,7 @@ impl Default for PartitionState {
             contended: Vec::new(),
             forgetting_after: None,
             recovery: None,
+            dropped_at: None,
             versions: 0,
             checkpointed: NO_VERSION,
             replacements: 0,

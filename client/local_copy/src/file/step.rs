@@ -218,7 +218,7 @@ impl PartitionStep<'_, '_> {
         if size_of(&new.base) < size_of(&old.base) {
             self.retry(code::QUOTA_EXCEEDED)?;
         }
-        if old.is_unsent() || new.is_unsent() {
+        if old.is_unsent() || new.is_unsent() || old.departure.is_some() {
             self.review_refusals(old, &new)?;
             self.review_moves(old, &new)?;
         } else if old.is_unreadable() || new.is_unreadable() {
@@ -243,8 +243,11 @@ impl PartitionStep<'_, '_> {
         let id = [self.id];
         self.database
             .execute("DELETE FROM troupe_k2v_entries WHERE partition_id = ?", id)?;
-        self.database
-            .execute("DELETE FROM troupe_k2v_changes WHERE partition_id = ?", id)?;
+        let is_feed = self.file.header.acknowledged.is_some();
+        if !is_feed {
+            self.database
+                .execute("DELETE FROM troupe_k2v_changes WHERE partition_id = ?", id)?;
+        }
         let unreadable = self
             .database
             .execute("DELETE FROM troupe_k2v_refusals WHERE partition_id = ?", id)?;
@@ -255,6 +258,11 @@ impl PartitionStep<'_, '_> {
             .all(deletion, id, |row| row.get::<_, String>(0))?
         {
             self.file.outcome.changed.insert(self.rows.item_key(&key));
+            self.state.dropped_at = Some(self.file.header.item_changes + 1);
+            // A feed would miss a later deletion of the item, so its reader must forget the item now.
+            if is_feed {
+                self.log_change(&key)?;
+            }
         }
         Ok(())
     }
@@ -295,6 +303,12 @@ impl PartitionStep<'_, '_> {
     fn queue(&mut self, old: &Record, new: &mut Record) {
         self.state.unsent =
             self.state.unsent + u64::from(new.is_unsent()) - u64::from(old.is_unsent());
+
+        // A move's deletion remains one until it is confirmed, or the application sets the item again. While the base
+        // is forgotten, the deletion only seems to be complete.
+        let is_pending = new.is_unsent() || !new.forgotten.is_empty();
+        new.departure = new.departure.filter(|_| is_pending && new.own.is_empty());
+
         if !new.is_unsent() {
             new.since = 0;
             new.own.clear();
@@ -304,7 +318,8 @@ impl PartitionStep<'_, '_> {
             new.expects_merge = false;
             new.edits.clear();
             new.group = 0;
-            new.departure = None;
+            new.arriving.clear();
+            new.origin = None;
             return;
         }
 
@@ -313,10 +328,6 @@ impl PartitionStep<'_, '_> {
         } else {
             self.next_edit_number()
         };
-        new.departure = new
-            .departure
-            .or(old.departure)
-            .filter(|_| new.local.is_empty());
         // If a waiting deletion held up its group, two groups could wait for each other.
         if new.departure == Some(Departure::Waiting) {
             new.group = 0;

@@ -13,7 +13,7 @@ use crate::file::{groups, moves};
 use crate::rules::receipt::RECEIPT_PREFIX;
 use crate::rules::record::{Editing, Read, Record, Revision};
 use crate::rules::value::{Values, values_of, without};
-use crate::{Basis, Edit, Error, Item, ItemKey, Result};
+use crate::{Basis, Edit, Error, Item, ItemKey, Result, code};
 
 /// An edit on its way into the file.
 struct Pending {
@@ -42,6 +42,8 @@ impl Handle {
     /// The server applies the edits together or not at all, and with them those of other calls that have edited one of
     /// the same items and are still unsent. Edits that exceed one transaction (999 items, or 3 MiB of old and new
     /// values) are sent in parts, and their deletions only after all their writes.
+    ///
+    /// Fails with the code `NotDownloaded` if an item's partition has left the device since the item was read.
     pub fn edit(&self, partition_key: &str, edits: Vec<Edit>) -> Result<Vec<Option<Basis>>> {
         let copy = &self.0;
         let mut keys = BTreeSet::new();
@@ -174,6 +176,7 @@ impl Handle {
     /// Discards an item's unsent edits. If they turn out to have reached the server already, they are undone there too.
     ///
     /// Reverting a write also reverts the unsent deletions of its group or its move, so that a moved value is not lost.
+    /// If the source of the move has another value by now, the moved values return there as siblings.
     /// An item that the server has lost is still written back, unless the server has rejected that write.
     pub fn revert(&self, partition_key: &str, sort_key: &str) -> Result<()> {
         let copy = &self.0;
@@ -182,7 +185,11 @@ impl Handle {
         let wall = copy.host.wall_time();
 
         let reverted = copy.write(|step| {
+            let target = step.snapshot().rows(partition_key)?.record(sort_key)?;
             let keys = keys_to_revert(step, partition_key, sort_key)?;
+            let mut deletions = keys.clone();
+            deletions.retain(|key| *key != ItemKey::new(partition_key, sort_key));
+
             let revert = |key: ItemKey| {
                 let record = step.partition(&key.partition_key, |step| {
                     let old = step.record(&key.sort_key)?;
@@ -194,7 +201,9 @@ impl Handle {
                 })?;
                 Ok((key, read_after(&record, &step.header, wall)))
             };
-            keys.into_iter().map(revert).collect::<Result<Vec<_>>>()
+            let reverted = keys.into_iter().map(revert).collect::<Result<Vec<_>>>()?;
+            moves::return_to_origin(step, &target, &deletions, &copy.disk.instance)?;
+            Ok(reverted)
         })?;
 
         let mut seen = copy.seen.lock();
@@ -265,6 +274,9 @@ impl OpenCopy {
         let mut stale = Vec::new();
         for (at, edit) in edits.iter().enumerate() {
             let record = step.record(&edit.key.sort_key)?;
+            if let Some(read) = &edit.read {
+                check_not_dropped(&record, read, step.state.dropped_at)?;
+            }
             if has_changed(edit, &record)
                 && edit
                     .merged
@@ -324,6 +336,22 @@ impl OpenCopy {
         }
         Ok(Attempt::Stored(written))
     }
+}
+
+/// Fails if an item has left the device with its partition since `read`. An edit would take that for a deletion.
+fn check_not_dropped(record: &Record, read: &Read, dropped_at: Option<u64>) -> Result<()> {
+    let is_earlier = dropped_at.is_some_and(|change| read.revision < Revision::at(change));
+    let had_values = read.values.as_ref().is_none_or(|values| !values.is_empty());
+    let is_missing = record.local.is_empty() && !record.is_unsent();
+    if !(is_earlier && had_values && is_missing) {
+        return Ok(());
+    }
+    let message = format!(
+        "{:?} cannot be edited, because its partition has left this device since it was read: \
+         include the partition, and sync",
+        record.key
+    );
+    Err(Error::conflict(code::NOT_DOWNLOADED, message))
 }
 
 /// Returns the items whose edits end when the item `sort_key` is reverted.

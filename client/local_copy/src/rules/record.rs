@@ -35,6 +35,9 @@ pub(crate) struct Record {
     /// The expiry of each value in `base`.
     pub(crate) base_expires: Vec<Expiry>,
     pub(crate) etag: String,
+    /// Whether `etag` is older than `base`, because the device's own write has not come back through a watch yet.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) has_old_etag: bool,
     /// One causality token per value in `base`, which covers only that value. Empty unless `base` has several values.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) tokens: Vec<String>,
@@ -86,6 +89,13 @@ pub(crate) struct Record {
     /// Set if the unsent edit is the deletion with which a move ends.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) departure: Option<Departure>,
+    /// The values that were moved here, and that have not been written yet. They are written even if `base` has them,
+    /// because only a new ETag stops another device from deleting them here for a move of its own.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) arriving: Values,
+    /// The partition key and the sort key at which the server had the `arriving` values.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) origin: Option<Box<[String; 2]>>,
 
     /// The value of the file's edit counter when the item became unsent, or 0. Items are sent in this order.
     #[serde(skip_serializing_if = "is_default")]
@@ -274,6 +284,7 @@ impl Record {
             base: Vec::new(),
             base_expires: Vec::new(),
             etag,
+            has_old_etag: false,
             tokens: Vec::new(),
             version: 0,
             first_version: 0,
@@ -290,6 +301,8 @@ impl Record {
             discards_unreadable: false,
             conflict: None,
             departure: None,
+            arriving: Vec::new(),
+            origin: None,
             since: 0,
             edits: Vec::new(),
             group: 0,
@@ -298,8 +311,8 @@ impl Record {
         }
     }
 
-    /// Returns whether the item must be written: its values differ from `base`, or an edit removes its expiry or
-    /// unreadable values.
+    /// Returns whether the item must be written: its values differ from `base` or were moved here, or an edit removes
+    /// its expiry or unreadable values.
     pub(crate) fn differs(&self) -> bool {
         let had_expiry = self
             .own
@@ -308,6 +321,7 @@ impl Record {
         self.local != self.base
             || (had_expiry && self.expires.is_none())
             || self.discards_unreadable
+            || self.arrivals().next().is_some()
     }
 
     pub(crate) fn is_unsent(&self) -> bool {
@@ -496,6 +510,38 @@ impl Record {
         record.with_deferred_reviewed(edit)
     }
 
+    /// Returns the record after the values `moved` have been moved here. The values `kept` stay as siblings.
+    pub(crate) fn moved_here(
+        &self,
+        moved: &[Value],
+        kept: &[Value],
+        expires: Expiry,
+        edit: &Edit,
+        editing: Editing,
+    ) -> Self {
+        let record = Self {
+            departure: None,
+            arriving: moved.to_vec(),
+            ..self.clone()
+        };
+        record.edited(&union(&[moved, kept]), expires, edit, editing)
+    }
+
+    /// Returns the record with the values that were moved from here to `target` as additional siblings.
+    pub(crate) fn returned_from(&self, target: &Self, edit: &Edit) -> Self {
+        if without(&target.arriving, &self.local).is_empty() {
+            return self.clone();
+        }
+        let expiries = self.expiries_of(&self.local);
+        Self {
+            local: union(&[&self.local, &target.arriving]),
+            expires: latest(expiries.into_iter().chain([target.expires])),
+            departure: None,
+            edits: self.edits_with(edit),
+            ..self.clone()
+        }
+    }
+
     /// Returns the record without its unsent edits. `refusal` is the code with which the server has rejected the item.
     pub(crate) fn reverted(&self, edit: &Edit, refusal: Option<&str>) -> Self {
         if let Some(deferred) = &self.deferred {
@@ -505,6 +551,9 @@ impl Record {
             own: Vec::new(),
             is_in_doubt: false,
             discards_unreadable: false,
+            departure: None,
+            arriving: Vec::new(),
+            origin: None,
             edits: self.edits_with(edit),
             ..self.clone()
         };
@@ -540,6 +589,9 @@ impl Record {
             is_sent: self.is_sent,
             is_in_doubt: self.is_in_doubt,
             expects_merge: self.expects_merge,
+            departure: self.departure,
+            arriving: self.arriving.clone(),
+            origin: self.origin.clone(),
             ..Self::absent(&self.key)
         }
     }
@@ -548,7 +600,9 @@ impl Record {
     pub(crate) fn rebased(mut self, sent: &[Value]) -> Self {
         self.base = sent.to_vec();
         self.base_expires = vec![self.expires; sent.len()];
+        self.has_old_etag = true;
         self.own = without(&self.own, sent);
+        self.arriving = without(&self.arriving, sent);
         self
     }
 
@@ -576,9 +630,17 @@ impl Record {
                 .received_after(loss, item, merge);
         }
 
-        // A move has removed only the values that it took along. A merge could delete another device's edit too.
-        let merge = merge.filter(|_| self.departure.is_none());
-        let expects_merge = self.expects_merge && self.departure.is_none();
+        // Another device may have moved the item back here, and deleted it at the target of this device's move.
+        if self.departure.is_some() && self.is_superseded_by(item) {
+            return Self::absent(&self.key).received(item, None);
+        }
+
+        // A move has removed only the values that it took along. A merge could delete another device's edit too. It
+        // would also take a moved value that the server has here already for no edit, or for a second edit.
+        let is_on_server = |value| self.base.contains(value) || item.values.contains(value);
+        let may_merge = self.departure.is_none() && !self.arrivals().any(is_on_server);
+        let merge = merge.filter(|_| may_merge);
+        let expects_merge = self.expects_merge && may_merge;
 
         let mut known = self.clone();
         let mut remote = item.values.clone();
@@ -622,6 +684,9 @@ impl Record {
             is_in_doubt: record.is_in_doubt,
             expects_merge: record.expects_merge,
             conflict: record.conflict.filter(|_| keeps_conflict),
+            departure: record.departure,
+            arriving: record.arriving,
+            origin: record.origin,
             edits: self.newest_edit(),
             ..Self::new(record.key, item.etag.clone())
         }
@@ -647,6 +712,7 @@ impl Record {
         self.own
             .first()
             .or_else(added)
+            .or_else(|| self.arrivals().next())
             .into_iter()
             .cloned()
             .collect()
@@ -717,6 +783,8 @@ impl Record {
             own: if is_own { Vec::new() } else { self.own.clone() },
             base_expires: base.iter().map(expiry).collect(),
             base: base.clone(),
+            has_old_etag: true,
+            arriving: without(&self.arriving, &write.values),
             tokens: Vec::new(),
             forgotten: Vec::new(),
             has_lost_deletion: false,
@@ -725,6 +793,19 @@ impl Record {
             edits: self.newest_edit(),
             ..self.clone().without_unreadable()
         }
+    }
+
+    /// Returns the moved values that must still be written. A later edit may have replaced some of `arriving`.
+    fn arrivals(&self) -> impl Iterator<Item = &Value> {
+        self.arriving
+            .iter()
+            .filter(|value| self.local.contains(value))
+    }
+
+    /// Returns whether the server's `item` shows that somebody else has written it since the version `base`.
+    fn is_superseded_by(&self, item: &RemoteItem) -> bool {
+        let knows_version = !self.base.is_empty() && !self.has_old_etag && !self.is_recovering();
+        knows_version && item.etag != self.etag
     }
 
     /// A discard applies only to the values that were unreadable when the application asked for it.
@@ -885,7 +966,8 @@ impl Record {
 
         let dropped = without(&self.base, &self.local);
         let added = without(&self.local, &self.base);
-        let local = union(&[&without(remote, &dropped), &added, &self.own]);
+        let arrivals: Values = self.arrivals().cloned().collect();
+        let local = union(&[&without(remote, &dropped), &added, &self.own, &arrivals]);
 
         // The server does not record the common ancestor of siblings, so save it here for a later merge.
         let has_base = self.base.len() <= 1;

@@ -115,11 +115,11 @@ impl Term {
     /// Wakes the partitions of a prefix that have unreadable items: at once, and whenever the ring has a new key.
     pub(super) async fn wake_unreadable(&self, ring: &KeyRing) -> Infallible {
         loop {
-            let count = ring.key_count();
+            let version = ring.key_version();
             for partition_key in self.unreadable().keys() {
                 self.agenda.lock().wake(partition_key);
             }
-            self.runtime.until(|| ring.key_count() != count).await;
+            self.runtime.until(|| ring.key_version() != version).await;
         }
     }
 
@@ -162,13 +162,15 @@ impl Session {
         loop {
             let is_due = || {
                 let flags = self.flags();
-                flags.is_ready && !flags.is_receiving && flags.tried_key_count != ring.key_count()
+                flags.is_ready
+                    && !flags.is_receiving
+                    && flags.tried_key_version != ring.key_version()
             };
             self.term.runtime.until(is_due).await;
             if self.term.unreadable().contains_key(self.key()) {
                 self.restart_watch();
             } else {
-                self.flags().tried_key_count = ring.key_count();
+                self.flags().tried_key_version = ring.key_version();
             }
         }
     }

@@ -126,7 +126,7 @@ impl<'a> Receiver<'a> {
 
         let attempt = async {
             // Without any key, the whole listing would be stored as unreadable.
-            if let Some(ring) = self.term.ring().filter(|ring| ring.key_count() == 0) {
+            if let Some(ring) = self.term.ring().filter(|ring| ring.key_version() == 0) {
                 self.term.read_ring(ring).await?;
             }
             self.check_receipt().await?;
@@ -489,7 +489,7 @@ impl<'a> Receiver<'a> {
         let has_new_keys = self
             .term
             .ring()
-            .is_some_and(|ring| ring.key_count() != self.session.flags().tried_key_count);
+            .is_some_and(|ring| ring.key_version() != self.session.flags().tried_key_version);
         if has_kept_bases || has_new_keys || !state.contended.is_empty() {
             return Ok(false);
         }
@@ -560,11 +560,11 @@ impl<'a> Receiver<'a> {
             return Ok(());
         };
         // Without background syncing, the term may end before it has read the ring.
-        if !self.term.copy.options.background && self.session.flags().tried_key_count == 0 {
+        if !self.term.copy.options.background && self.session.flags().tried_key_version == 0 {
             self.term.try_to_read_ring(ring).await;
         }
-        let key_count = ring.key_count();
-        if key_count == self.session.flags().tried_key_count {
+        let key_version = ring.key_version();
+        if key_version == self.session.flags().tried_key_version {
             return Ok(());
         }
 
@@ -587,7 +587,7 @@ impl<'a> Receiver<'a> {
             .await?;
             self.runtime.sleep(limits::STEP_DELAY).await;
         }
-        self.session.flags().tried_key_count = key_count;
+        self.session.flags().tried_key_version = key_version;
         Ok(())
     }
 
@@ -815,6 +815,7 @@ impl<'a> Receiver<'a> {
                 step.state.position.advance(id, true);
                 step.state.contended.clear();
                 step.state.recovery = None;
+                step.state.dropped_at = None;
                 step.file.header.clock_offset = (now.cluster - now.wall).round() as i64;
                 if !self.term.is_prefix() {
                     step.file.header.progress = None;

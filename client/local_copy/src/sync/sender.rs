@@ -232,7 +232,7 @@ impl<'a> Sender<'a> {
         if self.cancel_needless_discards(step, &records)? {
             // The items are reported as unreadable again, until the receiver has opened them. As after a batch, a call
             // of `sync` waits for that.
-            flags.tried_key_count = 0;
+            flags.tried_key_version = 0;
             drop(flags);
             self.session.restart_watch();
             self.note_batch();

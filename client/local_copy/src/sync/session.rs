@@ -41,8 +41,8 @@ pub(super) struct Flags {
     pub(super) is_merging: bool,
     /// Whether the receiver has skipped a change because of the batch in flight.
     pub(super) has_skipped: bool,
-    /// The number of keys with which the unreadable items were last tried.
-    pub(super) tried_key_count: usize,
+    /// The version of the keys with which the unreadable items were last tried.
+    pub(super) tried_key_version: usize,
     pub(super) must_restart: bool,
     /// The number of the last call of `sync` before the current watch started.
     pub(super) asked: u64,

@@ -46,12 +46,20 @@ export function noteIndexError() {
 
 if (globalThis.window) {
   const { error } = console
-  console.error = (message, ...rest) =>
-    message.includes('`keys`') ? noteIndexError() : error(message, ...rest)
+  console.error = (message, ...rest) => {
+    if (message.includes('`keys`')) noteIndexError()
+    else if (!message.includes('undecidable')) error(message, ...rest)
+  }
 }
 
 const textsOf = (item) => item.texts().sort()
-const includeOf = (suffixes) => suffixes && ((key) => suffixes.some((end) => key.endsWith(end)))
+
+function includeOf(suffixes) {
+  return suffixes && ((key) => {
+    if (key.endsWith('undecidable')) throw new Error('this `include` fails')
+    return suffixes.some((end) => key.endsWith(end))
+  })
+}
 
 function indexOf(name, version) {
   const keys = (value, { partitionKey, sortKey }) => {
@@ -388,7 +396,7 @@ const application = {
 
   async sync(seconds) {
     const signal = AbortSignal.timeout(seconds * 1000)
-    return copy.sync({ signal }).then(
+    return await copy.sync({ signal }).then(
       () => true,
       (error) => (error === signal.reason ? false : Promise.reject(error)),
     )

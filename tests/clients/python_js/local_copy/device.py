@@ -26,7 +26,12 @@ def texts_of(item) -> list[str]:
 
 
 def ending_with(suffixes: list[str] | None):
-    return None if suffixes is None else lambda partition_key: partition_key.endswith((*suffixes,))
+    def include(partition_key: str) -> bool:
+        if partition_key.endswith("undecidable"):
+            raise ValueError("this `include` fails")
+        return partition_key.endswith((*suffixes,))
+
+    return None if suffixes is None else include
 
 
 def file_of(folder: Path, user: str, partition_key: str) -> Path:
@@ -55,7 +60,7 @@ class Application:
         """Filters what the client logs, and counts the failures of index functions."""
         is_from_index = "index" in record.msg
         self.index_errors += is_from_index
-        return not is_from_index and "merge" not in record.msg
+        return not is_from_index and "merge" not in record.msg and "undecidable" not in record.getMessage()
 
     def run(self, name, arguments):
         try:

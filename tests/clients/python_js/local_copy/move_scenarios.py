@@ -184,3 +184,106 @@ def a_concurrent_edit_or_move_of_a_moved_record_survives(user: User, kind) -> No
                 },
                 right.key: {"moved twice": ['{"v":2}']},
             }
+
+
+def move_until_the_target_is_confirmed(user: User, device: Device, source: list[str], target: list[str]) -> None:
+    """Leaves the device offline, before the server has received the deletion of the source."""
+    device.link.write_fault = lambda body: "reset" if f'"{source[0]}"'.encode() in body else None
+    device.call("move", source, target)
+    wait_until("only the deletion is unsent", lambda: device.call("status")["unsent"] == 1)
+    device.link.set_up(False)
+    device.link.write_fault = lambda _: None
+    assert holders(user, "cake") == sorted([source, target])
+
+
+@for_each_kind
+def a_move_back_to_a_source_that_is_not_deleted_yet_keeps_the_record(user: User, kind) -> None:
+    here, there = user.album("here"), user.album("there")
+    cases = itertools.product((None, "fields"), (False, True), (["cake"], ["cake", "tea"]))
+    for merge, is_first_early, values in cases:
+        first, second = (kind(prefix=user.prefix, merge=merge) for _ in range(2))
+        for album in (here, there):
+            album.delete("1")
+        for value in values:
+            here.insert("1", value)
+        first.sync()
+        move_until_the_target_is_confirmed(user, first, [here.key, "1"], [there.key, "1"])
+
+        second.sync()
+        second.link.set_up(False)
+        second.call("move", [there.key, "1"], [here.key, "1"])
+        sync_offline_devices(*([first, second] if is_first_early else [second, first]))
+        assert first.sync() == second.sync() == user.everything() == {here.key: {"1": values}}
+        for device in (first, second):
+            device.link.set_up(False)
+
+
+@for_each_kind
+def a_move_right_after_a_write_leaves_no_duplicate(user: User, kind) -> None:
+    source, target = user.album("source"), user.album("target")
+    device = kind(prefix=user.prefix)
+    device.sync()
+    device.link.trap = "lose"
+    device.call_in(source, "set", {"1": "cake"})
+    wait_until("the write is applied", lambda: holders(user, "cake"))
+    device.call("move", [source.key, "1"], [target.key, "1"])
+    device.link.set_up(True)
+    assert device.sync() == user.everything() == {target.key: {"1": ["cake"]}}
+
+
+@for_each_kind
+def a_new_sibling_does_not_release_the_source_of_a_rejected_move(user: User, kind) -> None:
+    source, target = user.album("source"), user.album("target")
+    source.set("1", "cake")
+    device = kind(prefix=user.prefix, merge=None)
+    device.sync()
+    device.call("move", [source.key, "1"], [target.key, LONG_KEY])
+    source.insert("1", "milk")
+    device.sync()
+    assert user.everything() == {source.key: {"1": ["cake", "milk"]}}
+
+    device.call_in(target, "revert", LONG_KEY)
+    assert device.sync() == user.everything() == {source.key: {"1": ["cake", "milk"]}}
+
+
+@for_each_kind
+def a_rollback_does_not_release_the_source_of_a_rejected_move(user: User, kind) -> None:
+    source, target = user.album("source"), user.album("target")
+    source.set("1", "cake")
+    user.store.snapshot()
+    source.set("later", "tea")
+    device = kind(prefix=user.prefix, merge=None)
+    device.sync()
+    device.call("move", [source.key, "1"], [target.key, LONG_KEY])
+    device.sync()
+
+    device.link.set_up(False)
+    user.store.restore()
+    sync_offline_devices(device)
+    device.sync()
+    assert user.everything() == {source.key: {"1": ["cake"], "later": ["tea"]}}
+
+    device.call("move", [target.key, LONG_KEY], [target.key, "1"])
+    assert device.sync() == user.everything() == {source.key: {"later": ["tea"]}, target.key: {"1": ["cake"]}}
+
+
+@for_each_kind
+def reverting_a_move_returns_its_record_to_a_source_that_was_reused(user: User, kind) -> None:
+    first, second, third = map(user.album, "abc")
+    first.set("1", "tea")
+    second.set_many({"moved over": "cake", "set": "rice", "near": "beans"})
+    device = kind(prefix=user.prefix, merge=None)
+    device.sync()
+    device.link.set_up(False)
+    targets = {"moved over": (third, LONG_KEY), "set": (first, LONG_KEY), "near": (second, LONG_KEY)}
+    for key, (album, target_key) in targets.items():
+        device.call("move", [second.key, key], [album.key, target_key])
+    device.call("move", [first.key, "1"], [second.key, "moved over"])
+    device.call_in(second, "set", {"set": "milk", "near": "soup"})
+    device.restart()
+    sync_offline_devices(device)
+
+    for album, target_key in targets.values():
+        device.call_in(album, "revert", target_key)
+    final = {"moved over": ["cake", "tea"], "set": ["milk", "rice"], "near": ["beans", "soup"]}
+    assert device.sync() == user.everything() == {second.key: final}

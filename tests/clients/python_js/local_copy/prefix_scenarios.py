@@ -131,6 +131,65 @@ def changing_the_included_partitions_loses_no_unsent_edit(user: User, kind) -> N
 
 
 @for_each_kind
+def an_edit_is_rejected_if_its_partition_was_dropped_after_the_read(user: User, kind) -> None:
+    old = user.album("2025")
+    old.set_many({"count": "100", "other": "x"})
+    device = kind(prefix=user.prefix)
+    device.sync()
+    for key in ("count", "other"):
+        device.call_in(old, "read", key, key)
+    device.call("setInclude", ["2026"])
+    wait_until("the partition is dropped", lambda: not device.call("partitions"))
+
+    assert device.call_in(old, "save", "count", "101") == "NotDownloaded"
+    assert device.call_in(old, "save", "count", "101", "count") == "NotDownloaded"
+    assert device.call_in(old, "save", "other", None) == "NotDownloaded"
+    assert device.call_in(old, "save", "new", "y") is None
+
+    device.call("setInclude", None)
+    device.sync()
+    assert device.call_in(old, "save", "count", "101", "count") is None
+    assert device.call_in(old, "save", "other", None, "other") is None
+    assert device.sync() == user.everything() == {old.key: {"count": ["101"], "new": ["y"]}}
+
+
+@for_each_kind
+def a_partition_for_which_include_fails_is_held_and_followed(user: User, kind) -> None:
+    album = user.album("undecidable")
+    album.set("1", "cake")
+    device = kind(prefix=user.prefix, include=["2026"])
+    assert device.sync() == {album.key: {"1": ["cake"]}}
+    album.set("1", "tea")
+    await_everything(user, device)
+
+
+@for_each_kind
+def a_change_feed_delivers_the_items_of_an_excluded_partition_as_deleted(user: User, kind) -> None:
+    old, new = user.album("2025"), user.album("2026")
+    old.set_many({"early": "x", "late": "x", "stays": "x"})
+    new.set("1", "x")
+    backend = kind()
+    known = {}
+
+    def apply_changes() -> set[str]:
+        while changes := backend.call("feedRead", 100):
+            known.update({sort_key: values for _, sort_key, values in changes})
+            backend.call("feedAck")
+        return {sort_key for sort_key, values in known.items() if values}
+
+    backend.open_feed()
+    assert apply_changes() == {"early", "late", "stays", "1"}
+    old.delete("early")
+    assert backend.call("feedRead", 100) == [[old.key, "early", []]]
+
+    backend.open_feed(["2026"])
+    wait_until("the excluded items are deleted", lambda: apply_changes() == {"1"})
+    old.delete("late")
+    backend.open_feed()
+    assert apply_changes() == {"stays", "1"}
+
+
+@for_each_kind
 def an_excluded_partition_stays_while_it_has_a_rejected_edit(user: User, kind) -> None:
     old, new, long_key = user.album("2025"), user.album("2026"), "k" * 1025
     device = kind(prefix=user.prefix)

@@ -65,6 +65,8 @@ class BaseLocalCopy:
 
         Pass `based_on` if anything else, such as `on_change` or another thread, may read the item between the read and
         the edit. Several edits may be based on one item, and each then replaces the edit before it.
+
+        Raises an error with the code `NotDownloaded` if `include` has dropped the partition since the item was seen.
         """
         _refuse_options("set", options)
         self._set({_key(sort_key): value}, _basis_of(sort_key, based_on))

@@ -309,7 +309,7 @@ const report = (error) => outputs.push({ kind: 'error', value: error?.stack ?? `
 process.on('uncaughtException', report).on('unhandledRejection', report)
 console.error = (message, error) => {
   if (message.includes('`keys`')) loop.tab.application.noteIndexError()
-  else if (!message.includes('`merge`')) report(error ?? message)
+  else if (!/`merge`|undecidable/.test(message)) report(error ?? message)
 }
 process.getBuiltinModule('events').setMaxListeners(0)
 

@@ -6,8 +6,8 @@ import time
 
 from ..catalogue import for_each_kind, with_both_kinds
 from ..encryption_scenarios import OTHER_CODE, ciphertext, refused, store_ring, stored_ring
-from ..ring import Ring
-from ..store import WAIT_SECONDS_MAX, User
+from ..ring import Ring, key_id_of, secret_of
+from ..store import WAIT_SECONDS_MAX, User, wait_until
 from .audit import is_batch
 
 KEYS = "abc"
@@ -200,3 +200,30 @@ def nothing_is_sent_while_the_ring_is_replaced_or_unavailable(user: User, kind) 
 
     device.link.any_fault = lambda exchange: None
     assert device.sync() == kind(**device.options).sync() == {"mine": ["tea"], "other": ["milk"]}
+
+
+@for_each_kind
+def a_key_that_was_forged_with_a_former_code_does_not_replace_the_real_key(user: User, kind) -> None:
+    options = store_ring(user)
+    ring = stored_ring(user)
+    rings = user.store.bucket[ring.partition_key]
+    ring.contents["revoked"] = [secret_of(OTHER_CODE).hex()]
+    rings.set("ring", ring.rotate())
+    device = kind(**options)
+    device.sync()
+
+    # Another device adds a key, and the operator serves other bytes under the id of that key.
+    real = ring.rotate()
+    value = ring.seal(user.partition.key, "note", b"tea")
+    thief = Ring(user.prefix, OTHER_CODE)
+    thief.contents["keys"][key_id_of(value)] = {"generation": 1, "key": "00" * 32}
+    rings.set("ring", thief.rotate())
+    user.partition.set("note", value)
+    device.sync()
+    assert [*refused(device)] == ["note"]
+
+    rings.set("ring", real)
+    wait_until("the real key opens the item", lambda: device.call("entries") == {"note": ["tea"]})
+    device.restart()
+    device.sync()
+    assert stored_ring(user).unseal(user.partition.key, "note", value) == b"tea"

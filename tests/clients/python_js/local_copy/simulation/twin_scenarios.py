@@ -179,7 +179,7 @@ class RecordWalk:
 
     def cases(self, count: int) -> list[tuple[dict, dict]]:
         weights = {self.edit: self.edit_weight, self.receive: 5, self.send: 3, self.revert: 1, self.lose_base: 1}
-        weights |= {self.doubt: 1, self.edit_concurrently: 2}
+        weights |= {self.doubt: 1, self.edit_concurrently: 2, self.arrive: 1}
         return [case for step in random.choices([*weights], [*weights.values()], k=count) if (case := step())]
 
     def edit(self):
@@ -201,6 +201,10 @@ class RecordWalk:
         """As after a restore of the device."""
         if self.derived()["differs"] and not self.record.get("is_sent"):
             self.record |= {"is_in_doubt": True}
+
+    def arrive(self) -> None:
+        """As after a move to this item."""
+        self.record |= {"arriving": self.record["local"]}
 
     def lose_base(self):
         return self.take("withoutBase")
@@ -242,6 +246,7 @@ class RecordWalk:
         case, after, derived = case_of(self.record, name, *parameters)
         # As a step stores it.
         settled = {} if derived["is_unsent"] else {"own": [], "is_in_doubt": False, "expects_merge": False, "edits": []}
+        settled |= {} if derived["is_unsent"] else {"arriving": []}
         self.record = after | settled
         return for_javascript(case, after, derived)
 
