@@ -6,7 +6,7 @@
 
 import { GROUP_MAX, STEP_MAX } from './limits.js'
 import { sizeOf } from './record.js'
-import { HELD_BACK } from './step.js'
+import { AWAITING_ECHO, HELD_BACK } from './step.js'
 
 /** @typedef {import('./record.js').Record} Record */
 /** @typedef {import('./step.js').Step} Step */
@@ -97,7 +97,7 @@ export async function prepareRevert(step, record) {
   // The group may have been rejected because of this item alone, so the next `sync` must try the
   // rest again.
   const code = step.state.refused.get(record.key)?.code
-  if (code && code !== HELD_BACK.code && record.isSendable) {
+  if (code && ![HELD_BACK.code, AWAITING_ECHO].includes(code) && record.isSendable) {
     for (const member of await members(step, record.group) ?? []) {
       if (member.key !== record.key && member.isSendable) step.refuse(member.key, HELD_BACK)
     }

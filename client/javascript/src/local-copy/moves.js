@@ -6,9 +6,13 @@
 //
 // A new value at the source does not wait, because the two writes of a swap would wait for each
 // other. The target remembers its `origin` instead, to which a revert returns the moved values.
+//
+// The target is not sent while a source lacks the ETag of the device's own write. Otherwise another
+// device could move the item back, and the new ETag would look like the echo of that write.
 
 import * as groups from './groups.js'
 import { NOT_ARRIVING, without } from './record.js'
+import { AWAITING_ECHO } from './step.js'
 
 /**
  * @typedef {import('./record.js').Record} Record
@@ -93,7 +97,24 @@ export async function returnToOrigin({ commit }, target, restored, instance) {
 }
 
 /**
- * Releases the deletions whose targets have nothing more to send since `step`.
+ * Holds back the records of `unit` if one of them is the target of a move whose source waits for its
+ * ETag. Returns whether it has.
+ *
+ * @param {Step} step
+ * @param {Record[]} unit
+ */
+export async function holdForEcho(step, unit) {
+  for (const target of unit.filter(({ arriving }) => arriving.length)) {
+    if (!(await sourcesOf(step, target)).some(({ record }) => record.awaitsEcho)) continue
+    for (const { key } of unit) step.refuse(key, { code: AWAITING_ECHO })
+    return true
+  }
+  return false
+}
+
+/**
+ * Releases the deletions whose targets have nothing more to send since `step`. If a source has got
+ * its ETag, also lets the planner review the targets that `holdForEcho` has held back.
  *
  * @param {Step} step
  */
@@ -104,6 +125,7 @@ export async function releaseArrived(step) {
       if (record.isWaiting) sourceStep.store(record, record, { move })
     }
   }
+  if (step.hasEcho) await step.commit.retry([AWAITING_ECHO])
 }
 
 /**

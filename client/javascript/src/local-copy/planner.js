@@ -4,6 +4,7 @@
 import { keysOf } from './batches.js'
 import * as groups from './groups.js'
 import { BATCH_MAX, LARGE_ITEM_BYTES } from './limits.js'
+import { holdForEcho } from './moves.js'
 import { sizeOf, without } from './record.js'
 
 /**
@@ -133,6 +134,10 @@ export class Planner {
       const { unit = [], waits = [] } = await this.#unitOf(step, candidate, held)
       for (const key of [...keysOf(unit), ...waits]) visited.add(key)
       waiting = waiting.concat(waits)
+      if (await holdForEcho(step, unit)) {
+        waiting.push(...keysOf(unit))
+        continue
+      }
 
       const isFull = batch.length + unit.length > BATCH_MAX.items
       if (!isFull && !this.isLarge(unit) && bytes + this.#bytesOf(unit) <= BATCH_MAX.bytes) {

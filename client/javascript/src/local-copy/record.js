@@ -190,6 +190,12 @@ export class Record {
     return Boolean(this.move?.isWaiting)
   }
 
+  /** Whether the item was moved away, and the watch has yet to report the device's write of it. */
+  get awaitsEcho() {
+    const lacksEtag = this.hasOldEtag && !this.unreadable && !this.deferred
+    return this.isWaiting && (this.isSent || lacksEtag)
+  }
+
   /**
    * The server's version of the item if it still needs merging, because it is `deferred` or has
    * concurrent values. A tab with a `merge` function processes that version again. Otherwise

@@ -15,7 +15,7 @@ import { FAREWELL_TIMEOUT_MS } from './limits.js'
 import { PartitionDisk } from './partition-disk.js'
 import { PASSING_REFUSALS } from './sender.js'
 import { summaryOf } from './session.js'
-import { HELD_BACK, MOVING } from './step.js'
+import { AWAITING_ECHO, HELD_BACK, MOVING } from './step.js'
 import { checkSent } from './stored.js'
 import { Syncer } from './syncer.js'
 
@@ -282,12 +282,14 @@ export function errorOf({ name, code, message }) {
  */
 function refusalsIn(states) {
   const byPartition = new Map(states.map(({ partitionKey, refused }) => [partitionKey, refused]))
+  const isShown = (error) => error && error.code !== AWAITING_ECHO
   const held = []
   const others = []
   for (const [partitionKey, refused] of byPartition) {
     for (const [sortKey, error] of refused) {
+      if (!isShown(error)) continue
       if (error.code !== MOVING) others.push({ partitionKey, sortKey, error })
-      else if (byPartition.get(error.to[0])?.has(error.to[1])) {
+      else if (isShown(byPartition.get(error.to[0])?.get(error.to[1]))) {
         held.push({ partitionKey, sortKey, error: HELD_BACK })
       }
     }

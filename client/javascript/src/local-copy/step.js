@@ -18,6 +18,12 @@ export const HELD_BACK = {
  */
 export const MOVING = 'Moving'
 
+/**
+ * The code of a move's target that waits for the ETag of its source, and of the other members of its
+ * group. The status never shows it.
+ */
+export const AWAITING_ECHO = 'AwaitingEcho'
+
 /** The fields of a record that has nothing to send. */
 const SETTLED = {
   since: 0,
@@ -67,6 +73,8 @@ export class Step {
   changed = new Set()
   /** The targets of moves that have nothing more to send since this step. See moves.js. */
   arrived = []
+  /** Whether the source of a move has stopped waiting for its ETag in this step. See moves.js. */
+  hasEcho = false
   /** A cache of the records that this step has read or stored, by sort key. */
   #records = new Map()
 
@@ -140,6 +148,7 @@ export class Step {
     else if (isUnsent && record.isWaiting) this.refuse(key, { code: MOVING, to: move.to })
     if (sizeOf(record.base) < sizeOf(old.base)) this.retry(['QuotaExceeded'])
     if (old.group && wasHeldBack) this.retry([HELD_BACK.code])
+    if (old.awaitsEcho && !record.awaitsEcho) this.hasEcho = true
 
     this.commit.put(this.partitionKey, record)
     this.#records.set(key, record)

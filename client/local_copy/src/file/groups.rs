@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use rusqlite::params;
 
-use super::refusals::held_back;
+use super::refusals::{AWAITING_ECHO, held_back};
 use super::rows::Rows;
 use super::step::PartitionStep;
 use crate::rules::record::Record;
@@ -102,7 +102,7 @@ pub(crate) fn prepare_revert(
     // The group may have been rejected because of this item alone, so the next `sync` must try the rest again.
     let was_rejected = step
         .refusal_code(&record.key)?
-        .is_some_and(|code| code != code::HELD_BACK);
+        .is_some_and(|code| code != code::HELD_BACK && code != AWAITING_ECHO);
     if was_rejected && record.is_sendable() {
         for member in members(step, record.group)?.unwrap_or_default() {
             if member.key != record.key && member.is_sendable() {

@@ -6,10 +6,14 @@
 //!
 //! A new value at the source does not wait, because the two writes of a swap would wait for each other. The target
 //! remembers its *origin* instead, to which a revert returns the moved values.
+//!
+//! The target is not sent while a source lacks the ETag of the device's own write. Otherwise another device could move
+//! the item back, and the new ETag would look like the echo of that write.
 
 use rusqlite::params;
 
 use super::groups;
+use super::refusals::AWAITING_ECHO;
 use super::rows::{Rows, item_key_in};
 use super::step::{Cause, PartitionStep, Step};
 use crate::rules::record::{Departure, Editing, Record};
@@ -129,6 +133,25 @@ pub(crate) fn return_to_origin(
     })
 }
 
+/// Holds back the records of `unit` if one of them is the target of a move whose source waits for its ETag. Returns
+/// whether it has.
+pub(crate) fn hold_for_echo(step: &mut PartitionStep<'_, '_>, unit: &[Record]) -> Result<bool> {
+    let mut must_wait = false;
+    for target in unit.iter().filter(|record| !record.arriving.is_empty()) {
+        for source in step.sources_of(&target.key)? {
+            let snapshot = step.file.snapshot();
+            let rows = snapshot.rows(&source.partition_key)?;
+            must_wait |= rows.record(&source.sort_key)?.awaits_echo();
+        }
+    }
+    if must_wait {
+        for record in unit {
+            step.refuse(&record.key, &Error::conflict(AWAITING_ECHO, ""))?;
+        }
+    }
+    Ok(must_wait)
+}
+
 fn link(step: &mut Step<'_>, source: &ItemKey, target: &ItemKey) -> Result<()> {
     let row = params![
         source.partition_key,
@@ -155,6 +178,7 @@ impl Rows<'_> {
 impl PartitionStep<'_, '_> {
     /// Ends the moves that the change of a record from `old` to `new` has completed or made pointless.
     pub(super) fn review_moves(&mut self, old: &Record, new: &Record) -> Result<()> {
+        self.file.has_echo |= old.awaits_echo() && !new.awaits_echo();
         let key = [&*self.partition_key, new.key.as_str()];
         if old.departure.is_some() && new.departure.is_none() {
             self.database.execute(

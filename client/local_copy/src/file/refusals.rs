@@ -29,6 +29,10 @@ pub(crate) const LASTING: &[&str] = &[
 /// The code of a deletion that waits for the write of its move. The application sees it only if that write is refused.
 const MOVING: &str = "Moving";
 
+/// The code of a move's target that waits for the ETag of its source, and of the other members of its group. The
+/// application never sees it.
+pub(super) const AWAITING_ECHO: &str = "AwaitingEcho";
+
 const UNREADABLE_MESSAGE: &str = "the server's value is not encrypted, is damaged, or needs a key that this device \
                                   lacks: wait for the key, or call `discard_unreadable`";
 
@@ -67,15 +71,15 @@ impl Snapshot<'_> {
                        JOIN troupe_k2v_refusals blocker ON blocker.partition_id = target.id AND blocker.key = target_key
                        JOIN troupe_k2v_partitions source ON source.key = source_partition
                        JOIN troupe_k2v_refusals own ON own.partition_id = source.id AND own.key = source_key
-                       WHERE own.code = ?";
-        let mut refusals = self.database.all(waiting, [MOVING], |row| {
+                       WHERE own.code = ? AND blocker.code != ?";
+        let mut refusals = self.database.all(waiting, [MOVING, AWAITING_ECHO], |row| {
             Ok((item_key_in(row)?, held_back()))
         })?;
 
         let others = "SELECT partitions.key, refusals.key, name, code, message
                       FROM troupe_k2v_refusals refusals JOIN troupe_k2v_partitions partitions ON id = partition_id
-                      WHERE code != ? ORDER BY refusals.rowid";
-        refusals.extend(self.database.all(others, [MOVING], |row| {
+                      WHERE code NOT IN (?, ?) ORDER BY refusals.rowid";
+        refusals.extend(self.database.all(others, [MOVING, AWAITING_ECHO], |row| {
             let kind = ErrorKind::from_name(&row.get::<_, String>(2)?);
             Ok((
                 item_key_in(row)?,

@@ -24,6 +24,8 @@ pub(crate) struct Step<'a> {
     pub(super) outcome: Outcome,
     /// The moved items whose deletions may now be sent. They are released once their own partitions can be opened.
     pub(super) released: Vec<ItemKey>,
+    /// Whether the source of a move has stopped waiting for its ETag, so that the targets must be reviewed.
+    pub(super) has_echo: bool,
     random: &'a mut StdRng,
 }
 
@@ -62,6 +64,7 @@ impl<'a> Step<'a> {
             database,
             outcome: Outcome::default(),
             released: Vec::new(),
+            has_echo: false,
             random,
         }
     }
@@ -98,6 +101,9 @@ impl<'a> Step<'a> {
             self.outcome.states.push((key.to_owned(), state));
         }
 
+        if std::mem::take(&mut self.has_echo) {
+            self.retry(&[refusals::AWAITING_ECHO])?;
+        }
         self.release_sources().map(|()| result)
     }
 

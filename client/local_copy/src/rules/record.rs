@@ -341,6 +341,12 @@ impl Record {
         self.unreadable.is_some() && !self.discards_unreadable
     }
 
+    /// Returns whether the item was moved away, and the watch has yet to report the device's write of it.
+    pub(crate) fn awaits_echo(&self) -> bool {
+        let lacks_etag = self.has_old_etag && self.unreadable.is_none() && self.deferred.is_none();
+        self.departure == Some(Departure::Waiting) && (self.is_sent || lacks_etag)
+    }
+
     pub(crate) fn is_sendable(&self) -> bool {
         self.differs() && !self.is_held_back()
     }

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::{mem, slice};
 
-use crate::file::groups;
 use crate::file::rows::Rows;
 use crate::file::step::PartitionStep;
+use crate::file::{groups, moves};
 use crate::rules::record::Record;
 use crate::rules::value::size_of;
 use crate::{Result, limits};
@@ -197,6 +197,10 @@ impl Planner {
                 }
             };
             let keys = || unit.iter().map(|record| record.key.clone());
+            if moves::hold_for_echo(step, &unit)? {
+                waiting.extend(keys());
+                continue;
+            }
             visited.extend(keys());
 
             let has_room = batch.len() + unit.len() <= limits::BATCH_ITEMS_MAX;

@@ -1,6 +1,9 @@
 """Scenarios for `move`, which must never lose its record."""
 
 import itertools
+from base64 import b64encode
+
+from troupe_k2v import Partition
 
 from .catalogue import for_each_kind
 from .devices import Device
@@ -216,6 +219,78 @@ def a_move_back_to_a_source_that_is_not_deleted_yet_keeps_the_record(user: User,
         assert first.sync() == second.sync() == user.everything() == {here.key: {"1": values}}
         for device in (first, second):
             device.link.set_up(False)
+
+
+def write_without_echo(user: User, device: Device, album: Partition, is_answered: bool) -> None:
+    """Writes the item "1". The device learns no ETag for it, and the server gets no later write to `album`."""
+    faults = iter(["pass" if is_answered else "lose"])
+    name = f'"{album.key}"'.encode()
+    device.link.write_fault = lambda body: next(faults, "reset") if name in body else None
+    device.link.filter_events = lambda chunk: b"" if name in chunk and b64encode(b"cake") in chunk else chunk
+    device.call_in(album, "set", {"1": "cake"})
+    wait_until("the write is applied", lambda: holders(user, "cake"))
+    if is_answered:
+        wait_until("the write is confirmed", lambda: device.call("status")["unsent"] == 0)
+
+
+@for_each_kind
+def a_move_back_keeps_a_record_that_was_moved_before_the_echo_of_its_write(user: User, kind) -> None:
+    here, there = user.album("here"), user.album("there")
+    name = f'"{here.key}"'.encode()
+    for is_answered in (False, True):
+        here.delete("1")
+        first, second = (kind(prefix=user.prefix, merge=None) for _ in range(2))
+        first.sync()
+        write_without_echo(user, first, here, is_answered)
+        first.call("move", [here.key, "1"], [there.key, "1"])
+        first.call("sync", 3)
+        assert first.call("refused") == []
+        first.link.set_up(False)
+        first.restart()
+
+        if len(holders(user, "cake")) == 1:
+            # The target waits for the echo. From now on, only the deletion fails.
+            first.link.filter_events = lambda chunk: chunk
+            first.link.write_fault = lambda body: "reset" if name in body and body.count(b'"sk"') > 1 else None
+            first.link.set_up(True)
+            wait_until("only the deletion is unsent", lambda first=first: first.call("status")["unsent"] == 1)
+            first.link.set_up(False)
+        first.link.filter_events = lambda chunk: chunk
+        first.link.write_fault = lambda _: None
+
+        second.sync()
+        assert second.call("move", [there.key, "1"], [here.key, "1"]) is None
+        sync_offline_devices(second, first)
+        assert first.sync() == second.sync() == user.everything() == {here.key: {"1": ["cake"]}}
+        for device in (first, second):
+            device.link.set_up(False)
+
+
+@for_each_kind
+def moves_that_wait_for_an_echo_end_in_one_sync(user: User, kind) -> None:
+    source, other = user.album("source"), user.album("other")
+    spare = [user.album("spare").key, "1"]
+    routes = [
+        ([([source.key, "1"], spare), (spare, [other.key, "2"])], {other.key: {"1": ["tea"], "2": ["cake"]}}),
+        (
+            [([source.key, "1"], spare), ([other.key, "1"], [source.key, "1"]), (spare, [other.key, "1"])],
+            {source.key: {"1": ["tea"]}, other.key: {"1": ["cake"]}},
+        ),
+    ]
+    device = kind(prefix=user.prefix, merge=None)
+    for is_answered, (moves, final) in itertools.product((False, True), routes):
+        for album in (source, other):
+            album.delete_range(all=True)
+        other.set("1", "tea")
+        device.sync()
+        write_without_echo(user, device, source, is_answered)
+        for move in moves:
+            assert device.call("move", *move) is None
+            device.call("sync", 1)
+
+        device.link.filter_events = lambda chunk: chunk
+        device.link.write_fault = lambda _: None
+        assert device.sync() == user.everything() == final
 
 
 @for_each_kind
