@@ -237,7 +237,7 @@ async fn restore(
         .iter()
         .all(|bucket| bucket.items == RestoreCounts::default() && bucket.left_out == 0);
     if options.partitions != PartitionFilter::All && is_empty {
-        let reason = "the backup has no item with these keys: check them, or choose an earlier backup with --at";
+        let reason = "the backup has no item that these options select: check the key, or choose an earlier backup with --at";
         let failure = incomplete.unwrap_or(CliError::BadBackups(reason));
         return Ok(Report::new(plan, text).failing(Some(failure)));
     }
