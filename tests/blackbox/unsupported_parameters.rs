@@ -159,7 +159,7 @@ fn samples(token: &str) -> Vec<Sample> {
             "watch",
             json!({}),
             "last-event-id",
-            "partitions prefix lastEventId",
+            "partitions prefix lastEventId reverse",
         ),
         post(None, "search", range.clone(), "", of_reads),
         post(

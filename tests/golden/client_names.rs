@@ -41,10 +41,13 @@ fn python(package: &Path) -> Vec<String> {
     exported(&exports, members(package, ".py", "    ", owner, member))
 }
 
-/// Returns the exports of the type declarations, and their members.
+/// Returns the exports of the type declarations, and their members, including inherited members.
 fn javascript(package: &Path) -> Vec<String> {
     let owner = |line: &str| {
-        let line = without(line.strip_prefix("export ")?, &["default ", "abstract "]);
+        let line = line
+            .strip_prefix("export ")
+            .or(line.strip_prefix("declare "))?;
+        let line = without(line, &["default ", "abstract "]);
         let kinds = ["class ", "interface ", "type ", "const ", "function "];
         Some(word(without(line, &kinds)).to_owned())
     };
@@ -54,7 +57,20 @@ fn javascript(package: &Path) -> Vec<String> {
         let is_member = line[name.len()..].starts_with(['(', '<', '?', ':']);
         is_member.then(|| name.to_owned())
     };
-    members(package, ".d.ts", "  ", owner, member)
+    let mut names = members(package, ".d.ts", "  ", owner, member);
+
+    for file in files(package, ".d.ts") {
+        for line in read(&file).lines() {
+            let (Some(heir), Some((_, rest))) = (owner(line), line.rsplit_once(" extends ")) else {
+                continue;
+            };
+            let base = format!("{} ", word(rest));
+            let members = names.iter().filter_map(|name| name.strip_prefix(&base));
+            let inherited: Vec<_> = members.map(|member| format!("{heir} {member}")).collect();
+            names.extend(inherited);
+        }
+    }
+    names
 }
 
 /// Returns what `lib.rs` re-exports, with public methods, fields and variants, and the limits.
