@@ -282,6 +282,7 @@ export function errorOf({ name, code, message }) {
  */
 function refusalsIn(states) {
   const byPartition = new Map(states.map(({ partitionKey, refused }) => [partitionKey, refused]))
+  /** @param {{ code: string } | undefined} error */
   const isShown = (error) => error && error.code !== AWAITING_ECHO
   const held = []
   const others = []

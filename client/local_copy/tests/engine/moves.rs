@@ -6,7 +6,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use proptest::prelude::*;
 use troupe_local_copy::{ItemKey, Options};
 
-use crate::device::{Device, ready, reset, tag, tempdir};
+use crate::device::{Device, item, ready, reset, tag, tempdir};
 
 const PLACES: [(&str, &str); 5] = [
     ("u/a", "1"),
@@ -16,7 +16,7 @@ const PLACES: [(&str, &str); 5] = [
     ("u/b", "2"),
 ];
 
-/// Lets the partitions catch up, and applies one batch to `server`. Returns false if there was none.
+/// Lets the partitions catch up, applies one batch to `server`, and echoes its writes. Returns false if there was none.
 fn apply_batch(device: &mut Device, server: &mut BTreeMap<ItemKey, String>) -> bool {
     device.wait(0.5);
     device.answer_receipt_if_read();
@@ -25,25 +25,32 @@ fn apply_batch(device: &mut Device, server: &mut BTreeMap<ItemKey, String>) -> b
             device.deliver(key, &[ready()]);
         }
     }
-    let Some((_, writes)) = device.batch() else {
+    let Some((id, writes)) = device.batch() else {
         return false;
     };
 
     let writes = writes.as_array().expect("a batch is a list");
+    let mut echoes = Vec::new();
     for write in &writes[..writes.len() - 1] {
         let text = |name: &str| write[name].as_str().map(str::to_owned);
         let key = ItemKey::new(
             text("pk").unwrap_or_default(),
             text("sk").unwrap_or_default(),
         );
-        match text("v")
-            .and_then(|value| String::from_utf8(BASE64_STANDARD.decode(value).ok()?).ok())
-        {
+        let value =
+            text("v").and_then(|value| String::from_utf8(BASE64_STANDARD.decode(value).ok()?).ok());
+        let mut echo = item(&key.partition_key, &key.sort_key, value.as_deref());
+        echo.1["etag"] = format!("\"{id:?}\"").into();
+        echoes.push(echo);
+        match value {
             Some(value) => server.insert(key, value),
             None => server.remove(&key),
         };
     }
     device.accept_batch();
+    device.wait(0.5);
+    echoes.push(ready());
+    device.deliver(writes[0]["pk"].as_str().expect("a key is text"), &echoes);
     true
 }
 

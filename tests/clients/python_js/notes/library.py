@@ -164,6 +164,7 @@ def an_encrypted_notebook_opens_only_with_the_code(laptop: Page, phone: Page, ph
     enter(("A" if code[0] != "A" else "B") + code[1:])
     expect(phone.get_by_text("has a typing error")).to_be_visible()
     enter(code)
+    expect(notebooks(phone)).to_contain_text("Diary (encrypted)")
     search(phone, "bicycle").get_by_role("button", name="Diary").click()
     expect(text(phone, 0)).to_have_value("A bicycle for Rui #birthday")
     photograph("encrypted")
