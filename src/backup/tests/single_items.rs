@@ -152,7 +152,7 @@ async fn a_restore_rolls_back_a_key_ring_only_if_its_partition_is_named() {
     let set = |partition, sort_key, value: Option<&[u8]>| {
         world
             .cluster
-            .set(at(partition, sort_key), value.map(<[u8]>::to_vec))
+            .set(at(partition, sort_key), value.map(<[u8]>::to_vec));
     };
     for partition in ["g/kept/~keys", "g/lost/~keys"] {
         set(partition, "ring", Some(b"\xf5 with Bob"));
