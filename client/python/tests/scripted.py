@@ -142,6 +142,7 @@ class Thread:
         ended = Event()
         self.start = partial(CLOCK.start, lambda: (target(*args), ended.set()))  # type: ignore[func-returns-value]
         self.join = ended.wait
+        self.is_alive = lambda: not ended.is_set
 
 
 def at_once(function: Callable[[], object], future: Future[object]) -> None:
