@@ -618,10 +618,10 @@ function stillInQueue() {
 
 /**
  * Returns whether a call may be sent in a pipeline. This is true for ReadItem and Transact calls
- * (which set `mayShare`), unless they wait for a change or belong to a lock or a lease.
+ * (which set `mayShare`), unless they wait for a change, or belong to a wait for a lock or a job.
  */
-function mayBePipelined({ mayShare, waitMs, isOnLease, signal }) {
-  return mayShare && !waitMs && !isOnLease && !waits.has(signal)
+function mayBePipelined({ mayShare, waitMs, signal }) {
+  return mayShare && !waitMs && !waits.has(signal)
 }
 
 /**

@@ -45,9 +45,18 @@ export class Pipeliner {
   }
 
   #flush() {
+    // Calls on a lease have their own pipelines, so that the lease does not run out while other
+    // calls are transferred.
+    const queued = this.#queued.splice(0)
+    this.#divide(queued.filter(({ call }) => call.isOnLease))
+    this.#divide(queued.filter(({ call }) => !call.isOnLease))
+  }
+
+  /** Sends the `queued` entries in pipelines of a size that a node accepts. */
+  #divide(queued) {
     let entries = []
     let characters = 0
-    for (const entry of this.#queued.splice(0)) {
+    for (const entry of queued) {
       characters += entry.json.length
       if (entries.length === PIPELINE_ENTRIES.most || characters > PIPELINE_CHARACTERS_MAX.all) {
         this.#carry(entries)

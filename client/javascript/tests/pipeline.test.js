@@ -81,7 +81,7 @@ test('buckets share nothing, and one option turns pipelining off', () =>
     assert.deepEqual(pipelines, [])
   }))
 
-test('waits, takes, locks, leases, large bodies and writes without an id travel alone', () =>
+test('waits, takes, locks, leases, large bodies and plain writes never join a read', () =>
   withServer(inReverse, async ({ items, pipelines, alone }) => {
     const [job] = await new Queue(items).take()
     const calls = [

@@ -102,7 +102,7 @@ pub(crate) enum Shareable {
 
 /// The client-side queue in which a call waits. Each queue has its own limit of
 /// [`limits::CALLS_MAX`] concurrent calls.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CallQueue {
     Usual,
     /// The queue for calls that renew or release a lease. They have their own queue because the

@@ -52,7 +52,8 @@ class LoopState:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
         self.lines = {line: asyncio.Semaphore(limits.CALLS_MAX) for line in CallQueue}
-        self.gatherer = Gatherer(loop, _run)
+        self.gatherers = {line: Gatherer(loop, _run) for line in CallQueue}
+        """Each queue has its own pipelines, so that a lease does not run out while other calls are transferred."""
 
 
 class ThreadStates(threading.local):
@@ -96,7 +97,7 @@ async def _run(caller: Caller, operation: Generator[Any, Any, Any]) -> Any:
             try:
                 result: object = None
                 if isinstance(effect, SharedAttempt):
-                    result = await _within(effect.timeout, state.gatherer.share(effect))
+                    result = await _within(effect.timeout, state.gatherers[effect.call.line].share(effect))
                 elif not isinstance(effect, Admit):
                     result = await _perform(state.loop, caller, effect)
                 elif effect.line and not admitted:

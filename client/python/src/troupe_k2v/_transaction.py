@@ -179,10 +179,11 @@ def write_on_lease(
 ) -> Steps[OpResult]:
     """Sends a transaction with one operation that acquires, renews or releases the lease of a lock or a job.
 
-    The call is never pipelined, because the lease would keep running while other calls are transferred.
+    A call in the queue `LEASES` is pipelined only with other calls of that queue. An acquisition is never pipelined,
+    because `in_doubt` must record whether it was sent.
     """
     call = _call(partition_key, [op._fields], Safety.IDENTIFIED_WRITE)
-    call = replace(call, deadline=deadline, line=line, in_doubt=in_doubt, may_share=False)
+    call = replace(call, deadline=deadline, line=line, in_doubt=in_doubt, may_share=not in_doubt)
     return caller.call(call, lambda answer: _result(partition_key, op._fields, *answer.json()["results"]))
 
 

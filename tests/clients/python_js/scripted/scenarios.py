@@ -1451,6 +1451,18 @@ def pipelines_have_a_bounded_size(client: Client) -> None:
         assert sizes(burst(alone, 2)) == []
 
 
+def calls_on_leases_have_their_own_pipelines(client: Client) -> None:
+    # Three workers renew their jobs after 10 s, and acknowledge them after 12 s. Two readers call at the same moments.
+    reader = [step("sleep", 1), step("sleep", 10), step("get", "a"), step("sleep", 2), step("get", "a")]
+    node = Node(items=ITEMS, jobs=map(Job, "xyz"))
+    client.run(node, beside=[reader, *burst(step("work", 1, 12), 3), reader])
+
+    pipelines = [attempt.request.json["entries"] for attempt in node.sent("pipeline")]
+    are_writes = sorted(["transact" in entry for entry in entries] for entries in pipelines)
+    assert are_writes == [[False] * 2] * 2 + [[True] * 3] * 2
+    assert not node.store.jobs["p"]
+
+
 def refused_pipeline_costs_no_attempt(client: Client) -> None:
     def rounds(*times: float) -> list[dict]:
         return [made for time in times for made in (step("sleep", time), step("get", "a"))]

@@ -58,8 +58,9 @@ pub(super) enum Pipelining {
 #[derive(Debug)]
 pub(super) struct Pipelines {
     mode: Pipelining,
-    /// The number of attempts in progress that are eligible for pipelining.
-    candidates: AtomicUsize,
+    /// The number of attempts in progress in each [`CallQueue`] that are eligible for pipelining.
+    usual_candidates: AtomicUsize,
+    lease_candidates: AtomicUsize,
     state: Mutex<State>,
 }
 
@@ -73,7 +74,7 @@ struct State {
 }
 
 /// The sending end of a queue whose task collects attempts for pipeline requests. There is one open
-/// queue per runtime, bucket, endpoint and signer.
+/// queue per runtime and route.
 #[derive(Debug)]
 struct Queue {
     runtime: runtime::Id,
@@ -89,6 +90,9 @@ struct Queue {
 struct Route {
     endpoint: usize,
     bucket_path: String,
+    /// The call queue of all attempts in the request. Calls on a lease have their own pipelines, so
+    /// that the lease does not run out while other calls are transferred.
+    line: CallQueue,
     /// The signer of all attempts in the request. It must be the same for all, because each call
     /// needs to know which credentials a rejection refers to, and which access key signed its
     /// write.
@@ -99,6 +103,7 @@ impl PartialEq for Route {
     fn eq(&self, other: &Self) -> bool {
         self.endpoint == other.endpoint
             && self.bucket_path == other.bucket_path
+            && self.line == other.line
             && Arc::ptr_eq(&self.signer, &other.signer)
     }
 }
@@ -121,13 +126,14 @@ type CallResult = Option<Result<CallResponse, Error>>;
 
 /// A guard that counts one attempt in `Pipelines::candidates`, the number of attempts eligible for
 /// pipelining, until it is dropped.
-pub(super) struct Candidate<'a>(&'a Pipelines);
+pub(super) struct Candidate<'a>(&'a AtomicUsize);
 
 impl Pipelines {
     pub(super) fn new(mode: Pipelining) -> Self {
         Self {
             mode,
-            candidates: AtomicUsize::new(0),
+            usual_candidates: AtomicUsize::new(0),
+            lease_candidates: AtomicUsize::new(0),
             state: Mutex::default(),
         }
     }
@@ -140,8 +146,8 @@ impl Pipelines {
     /// it.
     ///
     /// Returns `None` if the attempt must be sent individually: pipelining is off, the attempt is a
-    /// retry, this kind of call cannot be pipelined, or the call belongs to a lease or to a wait
-    /// for a job or lock.
+    /// retry, this kind of call cannot be pipelined, or the call belongs to a wait for a job or
+    /// lock.
     pub(super) fn candidate(&self, call: &Call, failures: u32) -> Option<Candidate<'_>> {
         // Send retries individually, so that a fault which affects only pipelines costs a call only
         // one attempt.
@@ -149,14 +155,21 @@ impl Pipelines {
             return None;
         }
         call.shareable.as_ref()?;
-        // A lease renewal must not depend on other calls, and a wait for a job or lock must know
-        // whether its write has been sent.
-        if matches!(call.line, CallQueue::Leases) || outage::is_in_wait() {
+        // A wait for a job or lock must know whether its write has been sent.
+        if outage::is_in_wait() {
             return None;
         }
 
-        self.candidates.fetch_add(1, Ordering::Relaxed);
-        Some(Candidate(self))
+        let candidates = self.candidates(call.line);
+        candidates.fetch_add(1, Ordering::Relaxed);
+        Some(Candidate(candidates))
+    }
+
+    fn candidates(&self, line: CallQueue) -> &AtomicUsize {
+        match line {
+            CallQueue::Usual => &self.usual_candidates,
+            CallQueue::Leases => &self.lease_candidates,
+        }
     }
 
     /// Returns whether `calls` concurrent calls are enough to use a pipeline request in the
@@ -214,7 +227,7 @@ impl Pipelines {
 
 impl Drop for Candidate<'_> {
     fn drop(&mut self) {
-        self.0.candidates.fetch_sub(1, Ordering::Relaxed);
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -238,7 +251,7 @@ impl K2vClient {
         timeout: Duration,
     ) -> CallResult {
         let pipelines = &self.inner.pipelines;
-        let candidates = pipelines.candidates.load(Ordering::Relaxed);
+        let candidates = pipelines.candidates(call.line).load(Ordering::Relaxed);
         if !pipelines.are_enough(candidates) || pipelines.is_paused(chosen.index) {
             return None;
         }
@@ -255,6 +268,7 @@ impl K2vClient {
         let route = Route {
             endpoint: chosen.index,
             bucket_path: call.bucket_path().to_owned(),
+            line: call.line,
             signer: call.signer.clone()?,
         };
         if let Some(queue) = pipelines.enqueue(&route, entry) {
