@@ -142,6 +142,22 @@ class Protocol(unittest.TestCase):
             self.assertRaises(k2v.Unavailable, items.get, "a")
             self.assertRaises(k2v.OutcomeUnknown, items.take)
 
+    def test_a_raw_value_is_accepted_only_if_it_is_known_to_be_whole(self) -> None:
+        class Node(BaseHTTPRequestHandler):
+            def do_GET(self) -> None:
+                is_raw = "octet-stream" in self.headers["accept"]
+                rest = b"content-type: application/octet-stream\r\n" + raw if is_raw else b'\r\n["anNvbg=="]'
+                self.wfile.write(OK + b"x-garage-causality-token: t\r\nx-troupe-etag: e\r\n" + rest)
+
+        self.enterContext(mock.patch("random.random", lambda: 0))
+        items = self.enterContext(k2v.Bucket("b", f"http://{self.start(Node)}", KEY))["p"]
+        raw = b"content-length: 3\r\n\r\nraw"
+        self.assertEqual(items.get("a").text(), "raw")
+        raw = b"\r\nra"
+        self.assertEqual(items.get("a").text(), "json")
+        raw = b"content-length: 3\r\n\r\nra"
+        self.assertRaises(k2v.Unavailable, items.get, "a")
+
     def test_an_answer_that_a_proxy_repeats_late_is_not_taken_for_the_next(self) -> None:
         class Proxy(BaseHTTPRequestHandler):
             protocol_version = "HTTP/1.1"

@@ -10,6 +10,7 @@ from __future__ import annotations
 import enum
 import errno
 import hashlib
+import io
 import json
 import logging
 import math
@@ -48,6 +49,7 @@ T = TypeVar("T")
 
 TOKEN = "x-garage-causality-token"
 REQUEST_ID = "x-amz-request-id"
+OCTETS = "application/octet-stream"
 FOREIGN = "InvalidResponse"
 """The error code for a response that did not come from a Troupe node, but from a proxy or a captive portal."""
 
@@ -141,7 +143,7 @@ class Call:
         if not self.idempotency_key:
             return self.query, self.body
         if self.body.startswith(b"{"):
-            return self.query, b'{"id":"%b",%b' % (self.idempotency_key.encode(), self.body[1:])
+            return self.query, self.body.replace(b"{", b'{"id":"%b",' % self.idempotency_key.encode(), 1)
         # The body of a batch is a JSON list, so the idempotency key goes into the query string.
         return {**self.query, "id": self.idempotency_key}, self.body
 
@@ -948,11 +950,12 @@ def garbled(call: Call, headers: Mapping[str, str], error: Exception) -> K2VErro
 
 
 def read_answer(call: Call, connection: Connection, progress: QueueProgress | None = None) -> Steps[Answer]:
-    headers, body = connection.response.headers, bytearray()
-    # Only a successful JSON body counts as progress. Probes, rejections and captive portal pages may keep arriving
-    # throughout an outage.
-    is_json = headers.get("content-type", "").startswith("application/json")
-    is_outcome = connection.response.status == 200 and is_json
+    headers = connection.response.headers
+    # Only a successful body of JSON or raw bytes counts as progress. Probes, rejections and captive portal pages may
+    # keep arriving throughout an outage.
+    is_data = headers.get("content-type", "").startswith(("application/json", OCTETS))
+    is_outcome = connection.response.status == 200 and is_data
+    body = io.BytesIO()
     try:
         while chunk := (yield from connection.read()):
             if is_outcome and not connection.response.is_complete:
@@ -960,8 +963,8 @@ def read_answer(call: Call, connection: Connection, progress: QueueProgress | No
                     progress.record_service()
                 if call.safety is not Safety.READ:
                     yield Progress()
-            body += chunk
-            if len(body) > limits.RESPONSE_BYTES_MAX:
+            body.write(chunk)
+            if body.tell() > limits.RESPONSE_BYTES_MAX:
                 message = f"the response exceeds {limits.RESPONSE_BYTES_MAX} bytes"
                 raise in_answer(headers, _lost(call, message, "ResponseTooLarge"))
     except OSError as error:
@@ -969,7 +972,7 @@ def read_answer(call: Call, connection: Connection, progress: QueueProgress | No
         # A TLS port rejects plaintext HTTP with a 400 before reading the whole request, which resets the connection.
         if connection.response.status != 400:
             raise in_answer(headers, _lost(call, f"the response was cut off: {error!r}")) from error
-    return Answer(connection.response.status, headers, bytes(body), connection.response.head_at)
+    return Answer(connection.response.status, headers, body.getvalue(), connection.response.head_at)
 
 
 def _is_recorded(error: K2VError) -> bool:

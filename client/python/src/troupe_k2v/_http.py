@@ -13,7 +13,7 @@ import os
 import socket
 import ssl
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -181,10 +181,8 @@ class Connection:
         length = "" if method == "GET" else f"content-length: {len(body)}\r\n"
         echo = os.urandom(8).hex()
         head = f"{method} {target} HTTP/1.1\r\n{lines}{length}accept-encoding: identity\r\n{ECHO}: {echo}\r\n\r\n"
-        data = head.encode() + body
         try:
-            for start in range(0, len(data), limits.CHUNK_BYTES):
-                chunk = data[start : start + limits.CHUNK_BYTES]
+            for chunk in _chunks(head.encode(), body):
                 yield Send(self._socket, self._tls.encrypt(chunk) if self._tls else chunk, timeout)
             self._was_sent = True
         except ConnectionError as error:
@@ -303,7 +301,7 @@ class Response:
 
         Raises `ConnectionError` in every other case, because the response is truncated.
         """
-        if not self.status or "content-length" in self.headers or "transfer-encoding" in self.headers:
+        if not self.status or is_delimited(self.headers):
             raise ConnectionError("the connection was closed")
         self.is_complete = True
 
@@ -366,6 +364,19 @@ class Tls:
             while record := self._session.read(limits.CHUNK_BYTES):
                 records.append(record)
         return b"".join(records)
+
+
+def is_delimited(headers: Mapping[str, str]) -> bool:
+    """Returns whether a response marks the end of its body, so that a truncated body is detected."""
+    return "content-length" in headers or "transfer-encoding" in headers
+
+
+def _chunks(head: bytes, body: bytes) -> Iterator[bytes]:
+    """Splits a request into pieces of `CHUNK_BYTES`, without first copying the whole body."""
+    first = max(0, limits.CHUNK_BYTES - len(head))
+    yield head + body[:first]
+    for start in range(first, len(body), limits.CHUNK_BYTES):
+        yield body[start : start + limits.CHUNK_BYTES]
 
 
 def _is_numeric(host: str) -> bool:

@@ -5,6 +5,7 @@ import math
 import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Literal, TypeVar
 
 from . import _arguments as arguments
@@ -22,8 +23,6 @@ from ._watch import follow
 
 T = TypeVar("T")
 V = TypeVar("V", bound=Value | Delete)
-
-AS_JSON = {"accept": "application/json"}
 
 
 @dataclass(frozen=True)
@@ -58,8 +57,8 @@ class BasePartition:
 def get(self: BasePartition, sort_key: str) -> Steps[Item]:
     """Reads an item. A missing item is returned with no values, but still has a causality token and an ETag."""
     sort_key = arguments.key("the sort key", sort_key)
-    call = Call("GET", Safety.READ, self.key, {"sort_key": sort_key}, AS_JSON, may_share=True)
-    return self._caller.call(call, lambda answer: wire.read_item(self.key, sort_key, answer))
+    call = Call("GET", Safety.READ, self.key, {"sort_key": sort_key}, wire.AS_BYTES_OR_JSON, may_share=True)
+    return self._caller.call(call, partial(wire.read_item, call))
 
 
 def poll(
@@ -72,7 +71,7 @@ def poll(
     """
 
     def parse(answer: Answer) -> Item | None:
-        return None if answer.status == 304 else wire.read_item(self.key, sort_key, answer)
+        return None if answer.status == 304 else wire.read_item(call, answer)
 
     sort_key = arguments.key("the sort key", sort_key)
     query = {"sort_key": sort_key, "causality_token": arguments.key("token", token)}
@@ -80,7 +79,7 @@ def poll(
     while True:
         seconds = max(1, min(math.ceil(deadline - time.monotonic()), limits.POLL_REQUEST_MAX))
         query["timeout"] = str(seconds)
-        call = Call("GET", Safety.READ, self.key, query, AS_JSON, waits=seconds, cut_short=lambda: None)
+        call = Call("GET", Safety.READ, self.key, query, wire.AS_BYTES_OR_JSON, waits=seconds, cut_short=lambda: None)
         item = yield from self._caller.call(call, parse)
         if item is not None or time.monotonic() >= deadline:
             return item

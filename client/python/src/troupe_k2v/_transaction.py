@@ -3,7 +3,6 @@
 # Without this import, each call would evaluate the annotations of its inner functions.
 from __future__ import annotations
 
-import base64
 import os
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
@@ -50,7 +49,7 @@ class Op:
         expires_at: ExpiresAt = OMITTED,
     ) -> Op:
         """Writes a value that replaces all current values of the item."""
-        return _op(sort_key, {"set": _base64(value), **arguments.expiry(expires_in, expires_at)}, condition, get)
+        return _op(sort_key, {"set": encode_value(value), **arguments.expiry(expires_in, expires_at)}, condition, get)
 
     @staticmethod
     def delete(sort_key: str, *, condition: str | Omitted = OMITTED, get: bool = False) -> Op:
@@ -99,7 +98,7 @@ class Op:
         expires_at: ExpiresAt = OMITTED,
     ) -> Op:
         """Adds a job to the partition's `Queue`. The job's `name` is random by default, and need not be unique."""
-        action = {"enqueue": _base64(value), **_delay(delay), **arguments.expiry(expires_in, expires_at)}
+        action = {"enqueue": encode_value(value), **_delay(delay), **arguments.expiry(expires_in, expires_at)}
         return _op(os.urandom(16).hex() if name is OMITTED else name, action)
 
     @staticmethod
@@ -188,7 +187,7 @@ def write_on_lease(
 
 
 def _call(partition_key: str, ops: list[Mapping[str, object]], safety: Safety) -> Call:
-    body = wire.body({"ops": ops})
+    body = wire.body_with_values({"ops": ops})
     is_small = len(body) <= limits.PIPELINE_ENTRY_BYTES_MAX
     return Call("POST", safety, partition_key, {"transact": ""}, body=body, may_share=is_small)
 
@@ -205,10 +204,6 @@ def _op(sort_key: str, action: Mapping[str, object], condition: str | Omitted = 
     if arguments.check("get", get, bool):
         fields["get"] = True
     return Op(fields)
-
-
-def _base64(value: Value) -> str:
-    return base64.b64encode(encode_value(value)).decode()
 
 
 def _delay(delay: Duration) -> dict[str, float]:

@@ -19,9 +19,14 @@ def join(values: list[bytes]) -> bytes:
 
 
 def values_round_trip(items) -> None:
-    for value in (bytes(range(256)) * 80, b""):
+    for value in (bytes(range(256)) * 3000, b""):
         items.set("bytes", value)
         equal(items.get("bytes").value(), value)
+
+    # Some clients build the JSON of a request in parts, so these keys look like such parts.
+    values = {'{"":0}': "1", '"},{"set":"é': "é" * 100_000}
+    items.set_many(values)
+    equal({key: items.get(key).text() for key in values}, values)
 
     items.set("text", "grüß 🦀")
     equal(items.get("text").text(), "grüß 🦀")
