@@ -1,6 +1,6 @@
 // Limits the number of calls in flight, because each call may need its own connection.
 
-import { utf8Length } from './encoding.js'
+import { bodyBytes } from './call.js'
 import { CALLS_MAX, UPLOAD_TARGET_MS, UPLOAD_WINDOW_BYTES_MIN } from './limits.js'
 
 /**
@@ -116,7 +116,7 @@ export class UploadWindow {
   }
 
   begin(call) {
-    const bytes = utf8Length(call.body)
+    const bytes = bodyBytes(call)
     this.#uploads.set(call, { bytes, admittedAt: performance.now() })
     this.#bytesInFlight += bytes
   }

@@ -2,7 +2,7 @@
 // retried, and which error a failure is reported as. Its `body` is a string.
 
 import { isName } from './arguments.js'
-import { utf8Length } from './encoding.js'
+import { asciiBytes, utf8, utf8Length } from './encoding.js'
 import {
   Denied,
   InvalidRequest,
@@ -21,6 +21,8 @@ export const TOKEN = 'x-garage-causality-token'
  * response.
  */
 export const ETAG = 'x-troupe-etag'
+/** The content type of a response whose body is one value, as raw bytes. */
+export const OCTETS = 'application/octet-stream'
 
 // The values of a call's `safety`: what a retry can do if the server received an earlier attempt.
 /** The `safety` of a read. Retrying has no side effects. */
@@ -93,11 +95,28 @@ export function search(queries, signal) {
 }
 
 /**
+ * Returns the size of a call's body in bytes. It is measured once, because a later body differs
+ * only in its idempotency key.
+ */
+export function bodyBytes(call) {
+  return call.body ? (call.bodyBytes ??= utf8Length(call.body)) : 0
+}
+
+/**
+ * Returns a call's body for hashing and sending. A large body is returned as bytes, so that it is
+ * encoded only once.
+ */
+export function payloadOf(call) {
+  if (!uploadMs(call)) return call.body
+  return bodyBytes(call) === call.body.length ? asciiBytes(call.body) : utf8(call.body)
+}
+
+/**
  * Returns how long a call's body may take to reach a node at the slowest allowed rate, or 0 for a
  * small body. The real progress cannot be observed because of network buffers.
  */
-export function uploadMs({ body }) {
-  return body ? Math.floor(utf8Length(body) / UPLOAD_BYTES_PER_SECOND_MIN) * 1000 : 0
+export function uploadMs(call) {
+  return Math.floor(bodyBytes(call) / UPLOAD_BYTES_PER_SECOND_MIN) * 1000
 }
 
 /**

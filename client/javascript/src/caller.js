@@ -8,6 +8,7 @@ import {
   inAnswer,
   isMovable,
   parsing,
+  payloadOf,
   READ,
   refusal,
   search,
@@ -585,7 +586,8 @@ export class Caller {
     call.accessKeyId = credentials.accessKeyId
 
     const signer = new Signer(credentials, this.#region, this.now())
-    const bodyHash = call.body ? await sha256(call.body) : EMPTY_SHA256
+    const body = payloadOf(call)
+    const bodyHash = body ? await sha256(body) : EMPTY_SHA256
     const unsigned = { host: endpoint.host, 'x-amz-content-sha256': bodyHash, ...call.headers }
     const headers = await signer.headers(call.method, path, query, unsigned, bodyHash)
     if (!Object.values(headers).every(isPrintable)) {
@@ -600,7 +602,7 @@ export class Caller {
     const isWatched = this.#endpoints.length > 1 && !call.isProbe &&
       (isMovable(call) || uploadMs(call) > 0)
     const isFrozen = isWatched && (() => this.#shouldMove(endpoint, call))
-    return new Exchange(endpoint, call, { target, headers, timeoutMs, isFrozen })
+    return new Exchange(endpoint, call, { target, headers, body, timeoutMs, isFrozen })
   }
 
   #path(partitionKey) {

@@ -18,6 +18,16 @@ export function utf8(text) {
   return encoder.encode(wellFormed(text))
 }
 
+/** Returns the UTF-8 of a string, and anything else unchanged. */
+export function bytesOf(data) {
+  return typeof data === 'string' ? utf8(data) : data
+}
+
+/** Like `utf8`, but several times faster. `text` must contain only ASCII. */
+export function asciiBytes(text) {
+  return NodeBuffer ? NodeBuffer.from(text, 'latin1') : encoder.encode(text)
+}
+
 export function utf8Length(text) {
   return NodeBuffer ? NodeBuffer.byteLength(text) : utf8(text).length
 }
@@ -50,6 +60,17 @@ export function randomBytes(count) {
   return bytes
 }
 
+/** Joins byte arrays into a new `Uint8Array`, which shares its memory with nothing else. */
+export function joinBytes(chunks) {
+  const bytes = new Uint8Array(chunks.reduce((sum, { length }) => sum + length, 0))
+  let at = 0
+  for (const chunk of chunks) {
+    bytes.set(chunk, at)
+    at += chunk.length
+  }
+  return bytes
+}
+
 export function hex(buffer) {
   if (NodeBuffer) return NodeBuffer.from(buffer).toString('hex')
   return Array.from(new Uint8Array(buffer), (byte) => byte.toString(16).padStart(2, '0')).join('')
@@ -60,7 +81,9 @@ export function textToBase64(text) {
 }
 
 export function toBase64(bytes) {
-  if (NodeBuffer) return NodeBuffer.from(bytes).toString('base64')
+  if (NodeBuffer) {
+    return NodeBuffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength).toString('base64')
+  }
 
   // Convert in chunks, because a function call takes only a limited number of arguments.
   const piece = 8192

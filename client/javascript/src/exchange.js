@@ -1,6 +1,7 @@
 // Sends one HTTP request. This is the only module that uses the transports.
 
 import { CONNECT_TIMEOUT, lost } from './call.js'
+import { joinBytes } from './encoding.js'
 import { Unavailable } from './errors.js'
 import { BROWSER_WAITS_MAX, RESPONSE_BYTES_MAX, SILENCE_MAX_MS } from './limits.js'
 import { waits } from './outage.js'
@@ -14,12 +15,12 @@ import { NodeTransport } from './transports/node.js'
  *
  * The I/O is done by a transport. Its `send` resolves to an object with `ok`, `status` and
  * `headers.get`. Its `read` resolves to the next text chunk of the body, or to undefined at the
- * end. Its `abort` makes both fail.
+ * end. If the object has `isRaw`, the chunks are bytes instead. Its `abort` makes both fail.
  */
 export class Exchange {
   #call
-  #target
-  #headers
+  /** The `target`, `headers` and `body` that the transport sends. */
+  #request
   #timeoutMs
   #isFrozen
   #transport
@@ -29,11 +30,10 @@ export class Exchange {
   #headAt
   #isClosed = false
 
-  constructor(endpoint, call, { target, headers, timeoutMs, isFrozen }) {
+  constructor(endpoint, call, { target, headers, body, timeoutMs, isFrozen }) {
     this.endpoint = endpoint
     this.#call = call
-    this.#target = target
-    this.#headers = headers
+    this.#request = { target, headers, body }
     this.#timeoutMs = timeoutMs
     this.#isFrozen = isFrozen
   }
@@ -51,17 +51,17 @@ export class Exchange {
 
     this.#transport = IS_NODE ? new NodeTransport() : new FetchTransport()
     this.response = await this.#await(
-      this.#transport.send(this.endpoint, this.#call, this.#target, this.#headers),
+      this.#transport.send(this.endpoint, this.#call, this.#request),
     )
     this.#headAt = Date.now()
   }
 
-  /** Returns the next text chunk of the response body, or undefined at the end of the body. */
+  /** Returns the next chunk of the response body, or undefined at the end of the body. */
   async read() {
     try {
-      const text = await this.#await(this.#transport.read())
-      if (text !== undefined) this.#call.onBytes?.()
-      return text
+      const chunk = await this.#await(this.#transport.read())
+      if (chunk !== undefined) this.#call.onBytes?.()
+      return chunk
     } catch (error) {
       // A TLS port rejects a plaintext request with 400 without reading all of it, which resets the
       // connection.
@@ -71,29 +71,35 @@ export class Exchange {
   }
 
   /**
-   * Reads the whole response body, and returns it with the status and the headers. Each chunk of a
-   * successful JSON response is recorded in `progress`.
+   * Reads the whole response body, and returns it with the status and the headers. The body is in
+   * `text`, or in `bytes` if it is a raw value. Each chunk of a call's result is recorded in
+   * `progress`.
    */
   async answer(progress = undefined) {
-    const { ok, status, headers } = this.response
+    const { ok, status, headers, isRaw } = this.response
     // Error responses and captive portal pages are not progress, because they can continue
     // throughout an outage.
-    const isOutcome = ok && headers.get('content-type')?.startsWith('application/json')
-    let text = ''
+    const isOutcome = ok && (isRaw || headers.get('content-type')?.startsWith('application/json'))
+    const chunks = []
+    let length = 0
     for (let chunk; (chunk = await this.read()) !== undefined;) {
       if (isOutcome) {
         waits.get(this.#call.signal)?.prolong(0)
         progress?.recordService()
       }
-      text += chunk
-      if (text.length <= RESPONSE_BYTES_MAX) continue
+      chunks.push(chunk)
+      length += chunk.length
+      if (length <= RESPONSE_BYTES_MAX) continue
       this.close()
       throw lost(this.#call, `the answer exceeds ${RESPONSE_BYTES_MAX} bytes`, {
         code: 'ResponseTooLarge',
       })
     }
     this.#finish()
-    return { ok, status, headers, text, headAt: this.#headAt }
+
+    const text = isRaw ? '' : chunks.join('')
+    const bytes = isRaw ? joinBytes(chunks) : undefined
+    return { ok, status, headers, text, bytes, headAt: this.#headAt }
   }
 
   /**

@@ -1,7 +1,7 @@
-// SHA-256 and HMAC-SHA-256 of UTF-8 text. Web Crypto passes each hash to another thread, so it is
+// SHA-256 and HMAC-SHA-256 of text or bytes. Web Crypto passes each hash to another thread, so it is
 // used only if `node:crypto` is not available. React Native has neither, and supplies only a digest.
 
-import { hex, utf8 } from './encoding.js'
+import { bytesOf, hex } from './encoding.js'
 import { builtin, cryptoFor } from './runtime.js'
 
 const native = builtin('crypto')
@@ -9,10 +9,10 @@ const BLOCK_BYTES = 64
 
 export const EMPTY_SHA256 = 'e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855'
 
-/** Returns the SHA-256 of `text` in hex. */
-export async function sha256(text) {
-  if (native?.hash) return native.hash('sha256', text)
-  return hex(await digest(utf8(text)))
+/** Returns the SHA-256 of text or bytes in hex. */
+export async function sha256(data) {
+  if (native?.hash) return native.hash('sha256', data)
+  return hex(await digest(bytesOf(data)))
 }
 
 /** Converts the bytes of `secret` into a key for `hmac`. */
@@ -30,7 +30,7 @@ export async function hmacKey(secret) {
 
 export async function hmac(key, data) {
   if (native) return native.createHmac('sha256', key).update(data).digest()
-  const message = typeof data === 'string' ? utf8(data) : data
+  const message = bytesOf(data)
   if (!(key instanceof Uint8Array)) return crypto.subtle.sign('HMAC', key, message)
 
   // This is the construction of RFC 2104.

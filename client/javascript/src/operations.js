@@ -21,7 +21,7 @@ export function write(caller, entries, signal) {
     method: 'POST',
     safety,
     query: { tokens: '' },
-    body: JSON.stringify(entries),
+    body: `[${entries.map(encodeEntry).join(',')}]`,
     signal,
   }
   if (entries.some((entry) => entry.if)) {
@@ -38,29 +38,27 @@ export function write(caller, entries, signal) {
 
 /**
  * Sends `operations` as one Transact request, and returns their results. The 64-bit integers of
- * additions pass through `JSON.stringify` and `JSON.parse` as strings, because JavaScript numbers
- * have only 53 bits.
+ * sums pass through `JSON.parse` as strings, because JavaScript numbers have only 53 bits.
  */
 export function transact(caller, partitionKey, operations, options) {
   if (!operations.length) return []
-  const ops = operations.map(encodeOperation)
+  const ops = `"ops":[${operations.map(encodeOperation).join(',')}]`
+  const gets = operations.map(({ get }) => get)
   const sumTypes = operations.map(({ add }) => (typeof add === 'bigint' ? BigInt : Number))
-  // Neither this pattern nor the one for `sum` can match inside a key, where quotes are escaped.
-  const encode = (id) => ({
-    body: JSON.stringify({ id, ops }).replace(/"(add|min|max)":"(-?\d+)"/g, '"$1":$2'),
-  })
+  const encode = (id) => ({ body: id ? `{"id":"${id}",${ops}}` : `{${ops}}` })
   const writes = operations.some((operation) => ACTIONS.some((action) => action in operation))
   const content = writes ? identified(encode) : { safety: READ, ...encode() }
   const query = { transact: '' }
   const call = { method: 'POST', partitionKey, query, mayShare: true, ...content, ...options }
 
   return caller.call(call, ({ text }) => {
+    // The pattern cannot match inside a key, where quotes are escaped.
     const { results } = JSON.parse(text.replace(/"sum":\s*(-?\d+)/g, '"sum":"$1"'))
-    if (results.length !== ops.length) {
+    if (results.length !== gets.length) {
       throw new TypeError('expected one result for each operation')
     }
     return results.map(({ sk, existed, ct, etag, expires, revision, sum, v, vExpires }, index) => {
-      const before = ops[index].get
+      const before = gets[index]
         ? new Content(partitionKey, { sk, v, expires: vExpires })
         : undefined
       return {
@@ -193,7 +191,7 @@ export function batchEntry(write) {
 }
 
 /**
- * Validates an operation, and converts it to its form in a Transact request. Most invalid
+ * Validates an operation, and converts it to its JSON in a Transact request. Most invalid
  * combinations of fields are left for the server to reject.
  */
 function encodeOperation(operation) {
@@ -220,6 +218,28 @@ function encodeOperation(operation) {
     op.max ??= Number.MAX_SAFE_INTEGER
   }
   for (const name of ['add', 'min', 'max']) if (name in op) op[name] = String(op[name])
-  for (const name of ['set', 'enqueue']) if (name in op) op[name] = encodeValue(op[name])
-  return op
+  for (const name of ['set', 'enqueue']) if (name in op) op[name] = `"${encodeValue(op[name])}"`
+  return stringifyWith(op, ['add', 'min', 'max', 'set', 'enqueue'])
+}
+
+/** Converts an entry of an InsertBatch request to JSON. */
+function encodeEntry(entry) {
+  return stringifyWith({ ...entry, v: entry.v === null ? 'null' : `"${entry.v}"` }, ['v'])
+}
+
+/**
+ * Like `JSON.stringify`, but the fields `names` of `object` contain JSON, which is inserted
+ * unchanged. Clears these fields. `object` must have another field.
+ *
+ * `JSON.stringify` cannot write a bigint, and its search for characters to escape would take longer
+ * than the base64 of a value itself.
+ */
+function stringifyWith(object, names) {
+  let inserted = ''
+  for (const name of names) {
+    if (object[name] === undefined) continue
+    inserted += `,"${name}":${object[name]}`
+    object[name] = undefined
+  }
+  return `${JSON.stringify(object).slice(0, -1)}${inserted}}`
 }

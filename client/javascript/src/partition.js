@@ -17,7 +17,7 @@ import {
   WATCH,
   WRITE,
 } from './arguments.js'
-import { ETAG, READ, search, SINGLE_WRITE, TOKEN } from './call.js'
+import { ETAG, OCTETS, READ, search, SINGLE_WRITE, TOKEN } from './call.js'
 import { Conflict, InvalidRequest, PreconditionFailed } from './errors.js'
 import {
   BACKOFF_MS,
@@ -28,9 +28,17 @@ import {
 } from './limits.js'
 import { paginate, takeItems, transact, write } from './operations.js'
 import { isReceipt, skipReceipts } from './receipts.js'
+import { IS_NODE } from './runtime.js'
 import { after, backoff, clamp } from './time.js'
 import { encodeExpiry, encodeValue, Item } from './values.js'
 import { follow } from './watch.js'
+
+const AS_JSON = { accept: 'application/json' }
+/**
+ * The headers of an item's read. They let a node send a single value as raw bytes, which need no
+ * decoding. `fetch` gets JSON, because it does not always reveal whether a body was truncated.
+ */
+const READ_HEADERS = IS_NODE ? { accept: `${OCTETS}, application/json` } : AS_JSON
 
 export class Partition {
   #caller
@@ -285,13 +293,12 @@ export class Partition {
    */
   #read(sortKey, { signal, waitMs }, poll = {}) {
     const query = { sort_key: checkKey(sortKey), ...poll }
-    const headers = { accept: 'application/json' }
     const call = {
       method: 'GET',
       safety: READ,
       partitionKey: this.key,
       query,
-      headers,
+      headers: READ_HEADERS,
       mayShare: true,
       waitMs,
       cutShort: () => undefined,
@@ -302,7 +309,7 @@ export class Partition {
       const ct = answer.headers.get(TOKEN)
       const etag = answer.headers.get(ETAG)
       if (!ct || !etag) throw new TypeError(`the header ${TOKEN} or ${ETAG} is missing`)
-      const v = answer.status === 404 ? [] : JSON.parse(answer.text)
+      const v = valuesIn(answer, call)
       const times = answer.headers.get('x-troupe-expires')?.split(',')
       const expires = times?.map((time) => (time.trim() === 'never' ? null : Number(time)))
       return new Item(this.key, { sk: sortKey, v, expires, ct, etag })
@@ -336,6 +343,18 @@ export class Partition {
     )
     return version
   }
+}
+
+/** Returns the values in the response to `call`, which reads an item, in the form for `Item`. */
+function valuesIn({ status, headers, text, bytes }, call) {
+  if (status === 404) return []
+  if (status === 204) return [null]
+  if (!bytes) return JSON.parse(text)
+  if (headers.get('content-length') || headers.get('transfer-encoding')) return [bytes]
+
+  // Unlike raw bytes, JSON shows whether it is complete, so the retry asks for JSON.
+  call.headers = AS_JSON
+  throw new TypeError('a proxy has removed the length of the value')
 }
 
 function versionOf({ token, etag }) {

@@ -6,6 +6,7 @@ import { Conflict, InvalidRequest } from './errors.js'
 import { roundSeconds, unixSeconds } from './time.js'
 
 export class Content {
+  /** Each element of `v` is a value in base64 or as bytes, or null for a tombstone. */
   constructor(partitionKey, { sk, v, expires }) {
     this.partitionKey = partitionKey
     this.sortKey = sk
@@ -13,7 +14,7 @@ export class Content {
     this.expires = []
     v.forEach((value, index) => {
       if (value === null) return
-      this.values.push(fromBase64(value))
+      this.values.push(value instanceof Uint8Array ? value : fromBase64(value))
       this.expires.push(expires?.[index] ?? null)
     })
     this.hasTombstone = v.includes(null)

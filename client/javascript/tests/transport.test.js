@@ -59,6 +59,23 @@ test('a long answer arrives whole, also compressed, and a damaged one is lost', 
   await assert.rejects(insert(gzip, gzipSync(json).subarray(0, 100)), OutcomeUnknown)
 })
 
+test('a raw value is accepted only if it is known to be whole', { skip: USES_FETCH }, async () => {
+  const read = (rest) => {
+    const head =
+      'HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-type: application/octet-stream\r\n' +
+      'x-garage-causality-token: t\r\nx-troupe-etag: e\r\n'
+    const answer = ({ headers, socket }, response) =>
+      headers.accept.includes('octet-stream')
+        ? socket.end(head + rest)
+        : response.writeHead(200, ITEM_HEADERS).end(`["${btoa('json')}"]`)
+    return serving(answer, (port) => bucketAt(port).partition('p').get('a'))
+  }
+  const value = (await read('content-length: 1\r\n\r\nx')).value()
+  assert.deepEqual([value, value.buffer.byteLength], [Uint8Array.of(120), 1])
+  assert.equal((await read('\r\nx')).text(), 'json')
+  await assert.rejects(read('content-length: 2\r\n\r\nx'), Unavailable)
+})
+
 const CLOSING_SERVER = `
   const { parentPort, workerData: closed } = require('node:worker_threads')
   const server = require('node:http').createServer(({ socket }, response) => {

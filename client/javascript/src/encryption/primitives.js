@@ -1,7 +1,7 @@
 // AES-256-GCM and HKDF-SHA-256. Web Crypto passes each call to another thread, so it is used only if
 // `node:crypto` is not available.
 
-import { utf8 } from '../encoding.js'
+import { joinBytes, utf8 } from '../encoding.js'
 import { hmac, hmacKey } from '../hashes.js'
 import { builtin, cryptoFor } from '../runtime.js'
 
@@ -69,13 +69,7 @@ export async function authenticate(key, data) {
 
 /** @param {ArrayLike<number>[]} parts */
 export function concat(...parts) {
-  const whole = new Uint8Array(parts.reduce((length, part) => length + part.length, 0))
-  let at = 0
-  for (const part of parts) {
-    whole.set(part, at)
-    at += part.length
-  }
-  return whole
+  return joinBytes(parts)
 }
 
 /** @param {string} text */

@@ -1,7 +1,7 @@
 // A transport that sends a request with `fetch`. See `Exchange` for the interface of a transport.
 
 import { isMovable, READ } from '../call.js'
-import { utf8 } from '../encoding.js'
+import { bytesOf } from '../encoding.js'
 import { InvalidRequest } from '../errors.js'
 import { IS_REACT_NATIVE } from '../runtime.js'
 import { pause } from '../time.js'
@@ -21,7 +21,7 @@ export class FetchTransport {
   /** The response whose body remains to be read, if `fetch` has no streams. */
   #unread
 
-  async send({ origin }, { method, body, safety, waitMs }, target, signedHeaders) {
+  async send({ origin }, { method, safety, waitMs }, { target, headers: signedHeaders, body }) {
     if (waitMs === Infinity && !hasStreams) await this.#checkStreams(origin)
 
     // A plain write is not retried, so it must not use a connection that was closed while the
@@ -37,7 +37,7 @@ export class FetchTransport {
       method,
       headers,
       // Send bytes, because a string would get the content type `text/plain`.
-      body: body && utf8(body),
+      body: bytesOf(body),
       // React Native would add a parameter to the signed URL instead. Nodes forbid caching anyway.
       cache: IS_REACT_NATIVE ? undefined : 'no-store',
       redirect: 'manual',

@@ -1,7 +1,7 @@
 // A transport that sends a request with `node:http` or `node:https`, which use far less CPU time
 // than the `fetch` of Node.js. See `Exchange` for the interface of a transport.
 
-import { CONNECT_TIMEOUT, isMovable } from '../call.js'
+import { CONNECT_TIMEOUT, isMovable, OCTETS } from '../call.js'
 import { CONNECT_TIMEOUT_MS, IDLE_CONNECTION_MS } from '../limits.js'
 import { builtin, endOfTurn } from '../runtime.js'
 
@@ -27,32 +27,36 @@ export class NodeTransport {
   #response
   /** The response's body, after any decompression. */
   #body
-  #unread = ''
+  /** Whether the body is a raw value, which is read as bytes instead of text. */
+  #isRaw = false
+  #unread = []
+  #unreadLength = 0
   #hasEnded = false
   #error
   #wake
 
-  async send(endpoint, call, target, headers) {
+  async send(endpoint, call, request) {
     // A plain write is not retried, so it must not use a connection that was closed while the
     // process was busy. Between the ends of two turns, the event loop polls all connections and
     // notices that.
     if (!isMovable(call)) await endOfTurn().then(endOfTurn)
-    if (!this.#error) this.#begin(endpoint, call, target, headers)
+    if (!this.#error) this.#begin(endpoint, call, request)
 
     while (!this.#response) await this.#nextEvent()
     const { statusCode: status, headers: fields } = this.#response
-    return { ok: status < 300, status, headers: { get: (name) => fields[name] ?? null } }
+    const headers = { get: (name) => fields[name] ?? null }
+    return { ok: status < 300, status, headers, isRaw: this.#isRaw }
   }
 
   async read() {
-    while (!this.#unread) {
+    while (!this.#unread.length) {
       if (this.#hasEnded) return undefined
       this.#body.resume()
       await this.#nextEvent()
     }
-    const text = this.#unread
-    this.#unread = ''
-    return text
+    const chunk = this.#isRaw ? this.#unread.shift() : this.#unread.splice(0).join('')
+    this.#unreadLength -= chunk.length
+    return chunk
   }
 
   abort(reason = new Error('the request was closed')) {
@@ -61,7 +65,7 @@ export class NodeTransport {
     this.#body?.destroy()
   }
 
-  #begin({ protocol, hostname, port }, { method, body }, path, headers) {
+  #begin({ protocol, hostname, port }, { method }, { target: path, headers, body }) {
     const { http, agent } = pools[protocol] ??= newPool(protocol)
     const host = hostname.startsWith('[') ? hostname.slice(1, -1) : hostname
     const request = http.request({ agent, host, port, method, path, headers })
@@ -101,11 +105,13 @@ export class NodeTransport {
       ? response.pipe(builtin('zlib').createGunzip()).on('error', fail)
       : response
 
-    this.#body.setEncoding('utf8')
-    this.#body.on('data', (text) => {
-      this.#unread += text
+    this.#isRaw = Boolean(response.headers['content-type']?.startsWith(OCTETS))
+    if (!this.#isRaw) this.#body.setEncoding('utf8')
+    this.#body.on('data', (chunk) => {
+      this.#unread.push(chunk)
+      this.#unreadLength += chunk.length
       // Apply backpressure, so that a watch that nobody reads does not fill the memory.
-      if (this.#unread.length > this.#body.readableHighWaterMark) this.#body.pause()
+      if (this.#unreadLength > this.#body.readableHighWaterMark) this.#body.pause()
       this.#wake?.()
     })
     this.#body.on('end', () => {
