@@ -84,6 +84,11 @@ export function identified(withId) {
   return { safety: IDENTIFIED_WRITE, withId }
 }
 
+/** Returns false for the partition keys `.` and `..`, which `fetch` removes from a URL's path. */
+export function fitsInPath(partitionKey) {
+  return partitionKey !== '.' && partitionKey !== '..'
+}
+
 export function search(queries, signal) {
   return {
     method: 'POST',

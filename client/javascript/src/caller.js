@@ -4,6 +4,7 @@ import { isCredentials, isName, isPrintable } from './arguments.js'
 import { Attempts } from './attempts.js'
 import {
   ENDED_CREDENTIALS,
+  fitsInPath,
   FOREIGN,
   inAnswer,
   isMovable,
@@ -111,7 +112,8 @@ export class Caller {
       // limit.
       const prepare = async (call, timeoutMs) =>
         this.#atHand && this.#prepare(endpoint, call, timeoutMs)
-      this.#pipeliners.set(endpoint, new Pipeliner(prepare, (headers) => this.#recordNode(headers)))
+      const recordNode = (headers) => this.#recordNode(headers)
+      this.#pipeliners.set(endpoint, new Pipeliner(endpoint, prepare, recordNode))
     }
   }
 
@@ -627,11 +629,11 @@ function mayBePipelined({ mayShare, waitMs, signal }) {
 }
 
 /**
- * Throws for the partition keys `.` and `..`, which `fetch` removes from a URL. They are rejected
- * in every runtime and in pipelines too, so that a call never works only by chance.
+ * Throws for a partition key that does not fit in a URL's path. Such a key is rejected in every
+ * runtime and in pipelines too, so that a call never works only by chance.
  */
 function checkPartitionKey(key) {
-  if (key !== '.' && key !== '..') return
+  if (fitsInPath(key)) return
   const why = `fetch removes "${key}" from a URL, so it cannot be the partition key of this call`
   throw new InvalidRequest(`${why}: use the bucket's \`read\` and \`write\``)
 }

@@ -101,7 +101,7 @@ export const ATTEMPTS_MAX = 5
 export const CALLS_MAX = 100
 /**
  * The minimum and maximum number of calls in one pipelined request. Further calls go into another
- * request.
+ * request. A page also pipelines a single call to another origin.
  */
 export const PIPELINE_ENTRIES = { fewest: 2, most: 64 }
 /**

@@ -10,21 +10,25 @@ import {
   PIPELINE_ENTRIES,
   RESPONSE_BYTES_MAX,
 } from './limits.js'
-import { endOfTurn } from './runtime.js'
+import { endOfTurn, isCrossOrigin } from './runtime.js'
 
 /** Collects the calls of one bucket to one endpoint, and sends them in pipelined requests. */
 export class Pipeliner {
+  #endpoint
   #prepare
   #recordNode
   #queued = []
   #refusedAt = -Infinity
+  /** When a pipeline last failed without a response. */
+  #unansweredAt = -Infinity
 
   /**
    * Creates a pipeliner. `prepare` takes a call and a timeout, and resolves to an unsent
    * `Exchange`, or to undefined if no credentials are available. `recordNode` is called with the
    * headers of a node's response.
    */
-  constructor(prepare, recordNode) {
+  constructor(endpoint, prepare, recordNode) {
+    this.#endpoint = endpoint
     this.#prepare = prepare
     this.#recordNode = recordNode
   }
@@ -73,7 +77,7 @@ export class Pipeliner {
    */
   async #carry(entries) {
     const isPaused = performance.now() < this.#refusedAt + PIPELINE_BACKOFF_MS
-    if (entries.length < PIPELINE_ENTRIES.fewest || isPaused) return resolveAll(entries, undefined)
+    if (entries.length < this.#fewestEntries() || isPaused) return resolveAll(entries, undefined)
 
     const timeoutMs = Math.max(...entries.map((entry) => entry.timeoutMs))
     const pipeline = pipelineCall(entries)
@@ -85,10 +89,24 @@ export class Pipeliner {
 
     for (const { call } of entries) call.accessKeyId = pipeline.accessKeyId
     const refused = await new Pipeline(exchange, entries).run(this.#recordNode)
+    const wasCancelled = entries.every(({ call }) => call.signal?.aborted)
+    if (!exchange.response && !wasCancelled) this.#unansweredAt = performance.now()
     if (!refused) return
     if (!mayPassAlone(refused)) return resolveAll(entries, refused)
     this.#refusedAt = performance.now()
     resolveAll(entries, undefined)
+  }
+
+  /**
+   * Returns how many calls are worth a pipeline.
+   *
+   * A browser caches its preflights by URL, and all pipelines of a bucket have the same URL. Across
+   * origins, even a single call therefore saves a round trip, unless the bucket's CORS rule forbids
+   * POST. To a page, that looks like a request without a response.
+   */
+  #fewestEntries() {
+    const mayBeForbidden = performance.now() < this.#unansweredAt + PIPELINE_BACKOFF_MS
+    return isCrossOrigin(this.#endpoint.origin) && !mayBeForbidden ? 1 : PIPELINE_ENTRIES.fewest
   }
 }
 

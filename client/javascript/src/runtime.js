@@ -54,6 +54,15 @@ export function builtin(name) {
 export const IS_NODE = Boolean(builtin('process')) &&
   (!navigator || /^Node\.js/.test(navigator.userAgent))
 
+/**
+ * Returns whether requests to `origin` are subject to CORS, so that the browser sends a preflight
+ * request first. Only pages and their workers have a location.
+ */
+export function isCrossOrigin(origin) {
+  const page = globalThis.location?.origin
+  return Boolean(page) && page !== origin
+}
+
 const scheduler = builtin('timers/promises')?.scheduler
 
 /**

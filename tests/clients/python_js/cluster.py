@@ -36,7 +36,8 @@ DUMP_LEAD_SECONDS = 30
 EXCERPT_LINES = 30
 # How the scenarios, unittest, Node.js and Deno each begin the report of a failure.
 FIRST_FAILURE = re.compile(r"^\w+ fails |^(FAIL|ERROR): |^Failed tests:|^ ERRORS")
-CORS = [{"AllowedOrigin": ["*"], "AllowedMethod": ["GET", "PUT", "DELETE", "POST"], "AllowedHeader": ["*"]}]
+METHODS = ["GET", "PUT", "DELETE", "POST"]
+CORS = [{"AllowedOrigin": ["*"], "AllowedMethod": METHODS, "AllowedHeader": ["*"], "MaxAgeSeconds": 3600}]
 
 
 class Cluster:

@@ -4,6 +4,7 @@
     POST /script/PORT/SCRIPT       replaces the script of the endpoint with this port
     POST /writes/PORT              returns the number of writes that the endpoint has received
     POST /pipelines/PORT           returns the number of Pipelines that the endpoint has received
+    POST /preflights/PORT          returns the number of a browser's preflights that the endpoint has received
     POST /cut/PORT                 breaks the endpoint's open event streams
     POST /certificate              returns the path of the certificate that docs/how-to/tls.md creates
 
@@ -23,6 +24,7 @@ servers do when they receive plaintext HTTP. A Pipeline gets one fault, but each
     unavailable   returns 503 without that header
     full, deny    return 507 and 403
     old, large    reject a Pipeline with 400, like a server without that call, and with 413
+    get-only      rejects a preflight for any method but GET, as a CORS rule for readers does
     skew          responds that the server's time is an hour earlier
     portal        returns 200 with HTML, dated 1970; `redirect`, `missing` and `blocked` do so with 302, 404 and 403
 
@@ -92,7 +94,7 @@ PIPELINE_REFUSALS = {
 RAW_ANSWERS = {"alert": b"\x15\x03\x03\x00\x02\x02\x32", "bad-request": b"HTTP/1.0 400 Bad Request\r\n\r\nNo.\n"}
 OTHER_FAULTS = (
     "pass reset skew lose cut- hold hold-fail bad-gateway garble gate far thin repeat trace limit compress plain "
-    "misdate"
+    "misdate get-only"
 ).split()
 
 
@@ -220,8 +222,12 @@ class FaultyProxy(Handler):
         return set(parse_qs(urlsplit(self.path).query, keep_blank_values=True))
 
     def fault(self) -> str:
-        """The fault that this request meets. A browser's preflight meets only `limit`."""
+        """The fault that this request meets. A browser's preflight meets only `limit` and `get-only`."""
         if self.command == "OPTIONS":
+            with self.server.lock:
+                self.server.preflights += 1
+            if "get-only" in self.server.script.faults and self.headers["access-control-request-method"] != "GET":
+                return "deny"
             return "limit" if "limit" in self.server.script.faults else "pass"
         is_write = self.command not in ("GET", "SEARCH") and not self.keywords() & {"search", "watch", "poll_range"}
         writes = sum("transact" in entry for entry in self.entries) if self.entries else is_write
@@ -291,9 +297,8 @@ class Control(Handler):
             return self.with_tls(self.endpoint("pass"))
         else:
             node = urlsplit(self.path).query or self.server.node
-            endpoint = serve(
-                FaultyProxy, node=node, script=Script(script), lock=threading.Lock(), writes=0, pipelines=0, streams=[]
-            )
+            counts = {"writes": 0, "pipelines": 0, "preflights": 0}
+            endpoint = serve(FaultyProxy, node=node, script=Script(script), lock=threading.Lock(), streams=[], **counts)
             port = endpoint.server_port
         self.endpoints[port] = endpoint
         return f"http://127.0.0.1:{port}"
@@ -320,6 +325,9 @@ class Control(Handler):
 
     def pipelines(self, port: str) -> str:
         return str(self.endpoints[int(port)].pipelines)
+
+    def preflights(self, port: str) -> str:
+        return str(self.endpoints[int(port)].preflights)
 
     def cut(self, port: str) -> None:
         for connection in list(self.endpoints[int(port)].streams):

@@ -6,6 +6,7 @@ import { inAnswer } from '../call.js'
 import { isTransient, Unavailable } from '../errors.js'
 import { tryReserveSlot } from '../exchange.js'
 import { PROBE_TIMEOUT_MS } from '../limits.js'
+import { isCrossOrigin } from '../runtime.js'
 import { changesOf, watchCall } from '../watch.js'
 import { Condition } from './condition.js'
 import { CONNECTIONS_MAX } from './limits.js'
@@ -137,9 +138,7 @@ export class Network {
    */
   async #corsError(cause) {
     const { origin } = this.#caller.endpoint
-    // Only a page has a location, and only a page is subject to CORS.
-    const page = globalThis.location?.origin
-    if (!page || origin === page || !(cause.cause instanceof TypeError)) return undefined
+    if (!isCrossOrigin(origin) || !(cause.cause instanceof TypeError)) return undefined
 
     const wasSuspected = this.#suspected.has(origin)
     try {
@@ -152,6 +151,7 @@ export class Network {
     }
     if (!wasSuspected) return undefined
 
+    const page = globalThis.location.origin
     const message = `${origin} answers, but without the CORS headers that ${page} needs: ` +
       `set a rule with \`troupe bucket cors ${this.#caller.bucket}\``
     return new Unavailable(message, { code: 'CorsBlocked', cause })

@@ -3,7 +3,7 @@
 import { isMovable, READ } from '../call.js'
 import { bytesOf } from '../encoding.js'
 import { InvalidRequest } from '../errors.js'
-import { IS_REACT_NATIVE } from '../runtime.js'
+import { IS_REACT_NATIVE, isCrossOrigin } from '../runtime.js'
 import { pause } from '../time.js'
 
 /** Whether `fetch` streams its responses. Undefined until a response has shown it. */
@@ -38,8 +38,7 @@ export class FetchTransport {
       headers,
       // Send bytes, because a string would get the content type `text/plain`.
       body: bytesOf(body),
-      // React Native would add a parameter to the signed URL instead. Nodes forbid caching anyway.
-      cache: IS_REACT_NATIVE ? undefined : 'no-store',
+      cache: cacheMode(method, origin),
       redirect: 'manual',
       signal: this.#controller.signal,
     }
@@ -74,4 +73,14 @@ export class FetchTransport {
       'use `expo/fetch` as the global `fetch`'
     throw new InvalidRequest(message, { code: 'NoStreams' })
   }
+}
+
+/** Returns the option `cache` of `fetch`, which must never answer a request from a cache. */
+function cacheMode(method, origin) {
+  // React Native would add a parameter to the signed URL instead. Nodes forbid caching anyway.
+  if (IS_REACT_NATIVE) return undefined
+
+  // With `no-store`, Chromium would also bypass its cache of preflights. A browser never answers a
+  // POST from its cache, but some server frameworks do, in their own `fetch`.
+  return method === 'POST' && isCrossOrigin(origin) ? undefined : 'no-store'
 }

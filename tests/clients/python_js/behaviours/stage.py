@@ -15,8 +15,8 @@ from urllib import request
 from remote import K2VError, Method, Remote
 
 CLIENT = sys.argv[1]
-IS_PIPELINED = bool(os.environ.get("TROUPE_TEST_PIPELINED"))
-"""Whether the driver puts even a lone call into a pipeline, if it may."""
+IS_PIPELINED = bool(os.environ.get("TROUPE_TEST_PIPELINED")) or CLIENT == "Chromium"
+"""Whether even a lone call goes into a pipeline, if it may. A page does that for another origin."""
 
 BUCKET = os.environ["K2V_BUCKET"]
 ENDPOINTS = os.environ["K2V_ENDPOINT"].split(",")
@@ -64,6 +64,9 @@ class Proxy:
 
     def writes(self) -> int:
         return int(control(f"/writes/{self._port}"))
+
+    def preflights(self) -> int:
+        return int(control(f"/preflights/{self._port}"))
 
     def pipelines(self) -> int:
         return int(control(f"/pipelines/{self._port}"))

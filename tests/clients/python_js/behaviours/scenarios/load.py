@@ -63,6 +63,23 @@ def lone_call_is_pipelined_only_on_request(stage) -> None:
     equal(proxy.pipelines(), int(IS_PIPELINED))
 
 
+def calls_of_a_page_share_their_preflights(stage, items) -> None:
+    proxy = Proxy("pass")
+    page = stage.behind(proxy, **PATIENT)
+    for sort_key in "abc":
+        page.set(sort_key, "1")
+        equal(page.get(sort_key).text(), "1")
+        page.insert(f"{sort_key} again", "1")
+        equal(page.keys()[-1], f"{sort_key} again")
+        items.set(sort_key, "2")
+        equal(page.get(sort_key).text(), "2")
+
+    # A pipeline, a batch and a search have one URL each. A call that a busy node makes fail is retried at another URL.
+    assert 3 <= proxy.preflights() <= 5, proxy.preflights()
+
+    equal(stage.behind("get-only+").get("a").text(), "2")
+
+
 def pipelined_calls_have_their_own_outcomes(stage, kv, key, items) -> None:
     large = "x" * (1 << 20)
     items.set_many({"a": "1", "large": large})
