@@ -42,16 +42,12 @@ export function write(caller, entries, signal) {
  */
 export function transact(caller, partitionKey, operations, options) {
   if (!operations.length) return []
-  const ops = `"ops":[${operations.map(encodeOperation).join(',')}]`
+  const ops = operations.map(encodeOperation)
   const gets = operations.map(({ get }) => get)
   const sumTypes = operations.map(({ add }) => (typeof add === 'bigint' ? BigInt : Number))
-  const encode = (id) => ({ body: id ? `{"id":"${id}",${ops}}` : `{${ops}}` })
   const writes = operations.some((operation) => ACTIONS.some((action) => action in operation))
-  const content = writes ? identified(encode) : { safety: READ, ...encode() }
-  const query = { transact: '' }
-  const call = { method: 'POST', partitionKey, query, mayShare: true, ...content, ...options }
 
-  return caller.call(call, ({ text }) => {
+  return caller.call(transactCall(partitionKey, ops, writes, options), ({ text }) => {
     // The pattern cannot match inside a key, where quotes are escaped.
     const { results } = JSON.parse(text.replace(/"sum":\s*(-?\d+)/g, '"sum":"$1"'))
     if (results.length !== gets.length) {
@@ -73,6 +69,29 @@ export function transact(caller, partitionKey, operations, options) {
       }
     })
   })
+}
+
+/**
+ * Writes an InsertBatch entry that has a condition, and returns its version. The entry is sent as a
+ * transaction, which can be pipelined, and whose URL does not change with the idempotency key.
+ */
+export function writeIf(caller, { pk, v, ...fields }, signal) {
+  const action = v === null ? { delete: true } : { set: `"${v}"` }
+  const op = stringifyWith({ ...fields, ...action }, ['set'])
+  return caller.call(transactCall(pk, [op], true, { signal }), ({ text }) => {
+    const [{ ct, etag }] = JSON.parse(text).results
+    return { token: ct, etag }
+  })
+}
+
+/** Builds the call for a Transact request. Each element of `ops` is the JSON of an operation. */
+function transactCall(partitionKey, ops, writes, options) {
+  const field = `"ops":[${ops.join(',')}]`
+  const content = writes
+    ? identified((id) => ({ body: `{"id":"${id}",${field}}` }))
+    : { safety: READ, body: `{${field}}` }
+  const query = { transact: '' }
+  return { method: 'POST', partitionKey, query, mayShare: true, ...content, ...options }
 }
 
 /** Applies one operation that renews or ends a lease, and returns its result. */

@@ -17,7 +17,7 @@ import {
   WATCH,
   WRITE,
 } from './arguments.js'
-import { ETAG, OCTETS, READ, search, SINGLE_WRITE, TOKEN } from './call.js'
+import { ETAG, fitsInPath, OCTETS, READ, search, SINGLE_WRITE, TOKEN } from './call.js'
 import { Conflict, InvalidRequest, PreconditionFailed } from './errors.js'
 import {
   BACKOFF_MS,
@@ -26,7 +26,7 @@ import {
   UPDATE_BACKOFF_MS,
   UPDATE_ROUNDS_MAX,
 } from './limits.js'
-import { paginate, takeItems, transact, write } from './operations.js'
+import { paginate, takeItems, transact, write, writeIf } from './operations.js'
 import { isReceipt, skipReceipts } from './receipts.js'
 import { IS_NODE } from './runtime.js'
 import { after, backoff, clamp } from './time.js'
@@ -335,12 +335,10 @@ export class Partition {
     return result
   }
 
-  async #write(sortKey, entry, signal) {
-    const [version] = await write(
-      this.#caller,
-      [{ pk: this.key, sk: checkKey(sortKey), ...entry }],
-      signal,
-    )
+  async #write(sortKey, fields, signal) {
+    const entry = { pk: this.key, sk: checkKey(sortKey), ...fields }
+    if (entry.if && fitsInPath(this.key)) return writeIf(this.#caller, entry, signal)
+    const [version] = await write(this.#caller, [entry], signal)
     return version
   }
 }

@@ -127,7 +127,7 @@ test('no pause hangs under fake timers', { skip: Boolean(globalThis.Deno) }, () 
     [412, { code: 'PreconditionFailed' }],
     [503, { code: 'ServiceUnavailable' }],
     [200, []],
-    [200, [{}]],
+    [200, { results: [{}] }],
     [429, { code: 'SlowDown' }],
     [200, [{}]],
     [200, { items: [] }],

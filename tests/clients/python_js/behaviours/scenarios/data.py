@@ -52,7 +52,7 @@ def naughty_keys_round_trip(kv, key, items) -> None:
         if naughty in (".", "..") and CLIENT in ("JavaScript", "Chromium"):
             # The platform would remove this segment from the URL.
             fails("InvalidRequest", partition.get, sort_key)
-            kv.write([write(naughty, sort_key, naughty)])
+            partition.create(sort_key, naughty)
             continue
         partition.insert(sort_key, naughty)
         equal(partition.get(sort_key).text(), naughty)

@@ -68,7 +68,7 @@ def calls_of_a_page_share_their_preflights(stage, items) -> None:
     page = stage.behind(proxy, **PATIENT)
     for sort_key in "abc":
         page.set(sort_key, "1")
-        equal(page.get(sort_key).text(), "1")
+        page.replace(sort_key, "1", etag=page.get(sort_key).etag)
         page.insert(f"{sort_key} again", "1")
         equal(page.keys()[-1], f"{sort_key} again")
         items.set(sort_key, "2")
