@@ -16,6 +16,7 @@ import threading
 import time
 import traceback
 import unittest
+import zlib
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -28,6 +29,7 @@ from urllib.parse import parse_qsl
 
 import troupe_k2v as k2v
 from troupe_k2v._http import Response
+from troupe_k2v._limits import CHUNK_BYTES
 from troupe_k2v._signing import Signer, canonical_query
 from troupe_k2v.adapters._deadline import with_deadline
 
@@ -201,6 +203,35 @@ class Protocol(unittest.TestCase):
 
         self.assertEqual([item.sort_key for item in self.answered_by(answer).items()], ["a"])
 
+    def test_a_watch_asks_for_gzip_also_for_its_refusal(self) -> None:
+        class Proxy(BaseHTTPRequestHandler):
+            def do_POST(self) -> None:
+                self.rfile.read(int(self.headers["content-length"]))
+                body = json.dumps({"code": self.headers["accept-encoding"], "message": ""}).encode()
+                self.wfile.write(b"HTTP/1.1 403 -\r\ncontent-encoding: gzip\r\n\r\n" + zlib.compress(body, wbits=31))
+
+        items = self.enterContext(k2v.Bucket("b", f"http://{self.start(Proxy)}", KEY))["p"]
+        with self.assertRaises(k2v.Denied) as refusal:
+            next(items.watch())
+        self.assertEqual(refusal.exception.code, "gzip")
+
+    def test_gzip_is_decoded_at_once_in_bounded_steps_and_must_end_with_its_response(self) -> None:
+        for ending in ("whole", "truncated", "damaged", "continued"):
+            response, gzip = Response(), zlib.compressobj(wbits=31)
+            response.feed(OK + b"content-encoding: gzip\r\n\r\n")
+            for length in (1, CHUNK_BYTES, CHUNK_BYTES + 1, 50 * CHUNK_BYTES):
+                response.feed(gzip.compress(bytes(length)) + gzip.flush(zlib.Z_SYNC_FLUSH))
+                steps = [*map(len, iter(response.take_body, b""))]
+                self.assertEqual((sum(steps), max(steps)), (length, min(length, CHUNK_BYTES)))
+
+            end = gzip.flush()
+            response.feed({"whole": end, "truncated": end[:-1], "damaged": b"\xff", "continued": end + b"x"}[ending])
+            response.feed_end()
+            if ending == "whole":
+                self.assertEqual(response.take_body(), b"")
+            else:
+                self.assertRaises(ConnectionError, response.take_body)
+
     def test_a_watch_resumes_from_the_last_complete_event(self) -> None:
         resumed = []
 
@@ -246,7 +277,7 @@ class Protocol(unittest.TestCase):
         answer = b"HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\na"
         response = Response()
         self.assertRaises(ConnectionError, response.feed, answer * 2)
-        self.assertEqual((response.body, response.keeps_alive), ([b"a"], False))
+        self.assertEqual((response.take_body(), response.keeps_alive), (b"a", False))
 
     def test_a_cancelled_worker_ends_with_its_cancellation(self) -> None:
         async def cancel_a_worker() -> None:
@@ -271,7 +302,7 @@ class Protocol(unittest.TestCase):
         response = Response()
         for decrypted in (OK + b"content-length: 4\r\n\r\nab", b"", b"cd"):
             response.feed(decrypted)
-        self.assertEqual(response.body, [b"ab", b"cd"])
+        self.assertEqual(response.take_body(), b"abcd")
 
     def test_tls_carries_large_bodies_and_checks_the_certificate(self) -> None:
         def echo(body: bytes) -> Iterable[bytes]:

@@ -40,7 +40,7 @@ from ._errors import (
     SlowDown,
     Unavailable,
 )
-from ._http import Connection, Pool, TlsExpected
+from ._http import EVENTS, Connection, Pool, TlsExpected
 from ._signals import reraise_if_from_handler
 from ._signing import Credentials, Signer, canonical_query, percent_encode
 from ._uploads import Upload, UploadQueue
@@ -538,7 +538,7 @@ class Caller:
         def attempt(endpoint: Endpoint, _: Attempts) -> Steps[tuple[Endpoint, Connection]]:
             connection = yield from self._send(endpoint, call, call.waits)
             response = connection.response
-            if response.status < 300 and response.headers.get("content-type", "").startswith("text/event-stream"):
+            if response.status < 300 and response.headers.get("content-type", "").startswith(EVENTS):
                 self._record_node(response.headers, response.head_at)
                 return endpoint, connection
             with connection:

@@ -13,6 +13,7 @@ import os
 import socket
 import ssl
 import time
+import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -25,6 +26,7 @@ from ._errors import InvalidRequest
 from ._signals import reraise_if_from_handler
 
 ECHO = "x-troupe-echo"
+EVENTS = "text/event-stream"
 TLS_ALERT = b"\x15\x03"
 """The first two bytes of a TLS alert record."""
 
@@ -180,7 +182,9 @@ class Connection:
         lines = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
         length = "" if method == "GET" else f"content-length: {len(body)}\r\n"
         echo = os.urandom(8).hex()
-        head = f"{method} {target} HTTP/1.1\r\n{lines}{length}accept-encoding: identity\r\n{ECHO}: {echo}\r\n\r\n"
+        # A node compresses only event streams. The header is not signed, because proxies rewrite it.
+        encoding = "gzip" if headers.get("accept") == EVENTS else "identity"
+        head = f"{method} {target} HTTP/1.1\r\n{lines}{length}accept-encoding: {encoding}\r\n{ECHO}: {echo}\r\n\r\n"
         try:
             for chunk in _chunks(head.encode(), body):
                 yield Send(self._socket, self._tls.encrypt(chunk) if self._tls else chunk, timeout)
@@ -197,11 +201,9 @@ class Connection:
             raise ConnectionError("the response belongs to another request")
 
     def read(self) -> Steps[bytes]:
-        """Returns the next chunk of the response body, or empty bytes at the end of the body."""
-        while not self.response.body and not self.response.is_complete:
+        """Returns the next chunk of the decompressed response body, or empty bytes at the end of the body."""
+        while not (data := self.response.take_body()) and not self.response.is_complete:
             yield from self._receive()
-        data = b"".join(self.response.body)
-        self.response.body.clear()
         return data
 
     def finish(self, timeout: float) -> Steps[None]:
@@ -277,10 +279,17 @@ class Response:
         self.head_at = 0.0
         """The Unix time at which the response headers arrived, by the local clock."""
         self.headers: dict[str, str] = {}
-        self.body: list[bytes] = []
         self.is_complete = False
         self.keeps_alive = False
         self._head_bytes = 0
+        self._body: list[bytes] = []
+        self._gzip: Gzip | None = None
+
+    def take_body(self) -> bytes:
+        """Removes and returns decompressed bytes of the body. Returns empty bytes only if no more have arrived."""
+        data = b"".join(self._body)
+        self._body.clear()
+        return self._gzip.decompress(data, self.is_complete) if self._gzip else data
 
     def feed(self, data: bytes) -> None:
         try:
@@ -321,14 +330,33 @@ class Response:
             self.status = status
             self.head_at = time.time()
             self.keeps_alive = self._parser.should_keep_alive()
+            if self.headers.get("content-encoding") == "gzip":
+                self._gzip = Gzip()
 
     def on_body(self, data: bytes) -> None:
-        # An incomplete TLS record decrypts to empty data, which `read` would mistake for the end of the body.
-        if data:
-            self.body.append(data)
+        self._body.append(data)
 
     def on_message_complete(self) -> None:
         self.is_complete = bool(self.status)
+
+
+class Gzip:
+    """Decompresses a body in steps of at most `CHUNK_BYTES`, because its bytes may grow a thousandfold."""
+
+    def __init__(self) -> None:
+        self._stream = zlib.decompressobj(wbits=16 + zlib.MAX_WBITS)
+
+    def decompress(self, data: bytes, is_last: bool) -> bytes:
+        """Adds `data` to the input, and returns the next step. Returns empty bytes only if it needs more input."""
+        try:
+            step = self._stream.decompress(self._stream.unconsumed_tail + data, limits.CHUNK_BYTES)
+        except zlib.error as error:
+            raise ConnectionError(f"the response is not valid gzip: {error}") from error
+
+        is_truncated = is_last and not step and not self._stream.eof
+        if is_truncated or self._stream.unused_data:
+            raise ConnectionError("the response and its gzip stream do not end together")
+        return step
 
 
 class Tls:

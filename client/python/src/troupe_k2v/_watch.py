@@ -11,6 +11,7 @@ from . import _wire as wire
 from ._calls import PARSE_ERRORS, Call, Caller, Safety, Throttle, backoff, garbled, in_answer, is_transient
 from ._effects import Emit, Stream
 from ._errors import K2VError, SlowDown, Unavailable
+from ._http import EVENTS
 from ._items import Change, CursorMoved, ItemChanged, Prune, Ready, Reset
 from ._receipts import is_receipt
 from ._signals import reraise_if_from_handler
@@ -76,7 +77,7 @@ def follow(
             Safety.READ,
             None,
             {"watch": ""},
-            {"accept": "text/event-stream"},
+            {"accept": EVENTS},
             body,
             waits=limits.WATCH_SILENCE_MAX,
         )

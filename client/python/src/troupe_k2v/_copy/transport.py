@@ -7,6 +7,7 @@ from .._asyncio import as_method, as_stream
 from .._calls import Answer, Call, Caller, Safety, in_answer
 from .._effects import Emit, Steps, Stream
 from .._errors import K2VError, PreconditionFailed, SlowDown, Unavailable
+from .._http import EVENTS
 from .status import ERROR_CLASSES
 
 STAMP = "x-troupe-stamp"
@@ -73,7 +74,7 @@ class Transport:
             Safety.READ,
             request.partition_key,
             dict(request.query),
-            {"accept": "text/event-stream"},
+            {"accept": EVENTS},
             request.body,
             waits=limits.WATCH_SILENCE_MAX,
         )
