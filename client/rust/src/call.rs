@@ -51,6 +51,8 @@ pub struct Call {
     /// if its value is empty.
     pub(crate) query: String,
     pub(crate) accept: Option<HeaderValue>,
+    /// Whether the response may be compressed, as that of a watch is.
+    pub(crate) accepts_gzip: bool,
     pub(crate) content_type: Option<HeaderValue>,
     pub(crate) token: Option<HeaderValue>,
     pub(crate) body: Bytes,
@@ -547,6 +549,7 @@ impl Call {
             path,
             query: String::new(),
             accept: None,
+            accepts_gzip: false,
             content_type: None,
             token: None,
             body: Bytes::new(),

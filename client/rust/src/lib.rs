@@ -176,6 +176,7 @@ mod error;
 mod events;
 mod expiry;
 mod future;
+mod gzip;
 mod http_client;
 mod item;
 mod json;

@@ -16,6 +16,7 @@ use crate::bucket::Bucket;
 use crate::call::{Call, PROBE_KEY};
 use crate::error::Error;
 use crate::future::CallFuture;
+use crate::gzip::{self, GzipStream};
 use crate::http_client::HttpClient;
 use crate::{limits, trace};
 
@@ -37,10 +38,11 @@ pub struct RawRequest {
     pub has_idempotency_key: bool,
 }
 
-/// The bytes of one connection of server-sent events. The stream never reconnects.
+/// The decompressed bytes of one connection of server-sent events. The stream never reconnects.
 pub struct RawEvents {
     pub(crate) request_id: Option<String>,
     body: Incoming,
+    gzip: Option<GzipStream>,
     /// A reference to the connection pool, kept so that this stream counts toward the pool's load.
     _pool: HttpClient,
 }
@@ -75,22 +77,27 @@ impl RawEvents {
     /// [`Error::Disconnected`] if the stream has ended or broken, and [`Error::Timeout`] if it has
     /// been [silent for too long](limits::EVENTS_SILENCE_MAX).
     pub async fn chunk(&mut self) -> Result<Bytes, Error> {
-        let after = limits::EVENTS_SILENCE_MAX;
-        let frame = timeout(after, self.body.frame())
-            .await
-            .map_err(|_| Error::Timeout { after })?
-            .ok_or_else(|| Error::Disconnected("the server has ended the stream".into(), None))?
-            .map_err(|error| Error::Disconnected(error.into(), None))?;
-        Ok(frame.into_data().unwrap_or_default())
+        let Some(gzip) = &mut self.gzip else {
+            return receive(&mut self.body).await;
+        };
+        loop {
+            match gzip.pop() {
+                Ok(Some(chunk)) => return Ok(chunk),
+                Ok(None) => gzip.push(receive(&mut self.body).await?),
+                Err(error) => return Err(Error::Disconnected(error.into(), None)),
+            }
+        }
     }
 
-    pub(crate) async fn open(bucket: &Bucket, call: Call) -> Result<Self, Error> {
+    pub(crate) async fn open(bucket: &Bucket, mut call: Call) -> Result<Self, Error> {
+        call.accepts_gzip = true;
         let pool = bucket.client.http_client().for_waiting_call();
         let operation = call.operation;
         let opening = bucket.client.open_events(&pool, call);
         match trace::in_span(operation, &bucket.name, opening).await {
             Ok(response) => Ok(Self {
                 request_id: trace::request_id(response.headers()),
+                gzip: gzip::is_compressed(response.headers()).then(GzipStream::new),
                 body: response.into_body(),
                 _pool: pool,
             }),
@@ -110,4 +117,15 @@ impl fmt::Debug for RawEvents {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RawEvents").finish_non_exhaustive()
     }
+}
+
+/// Waits for the next bytes of an event stream's `body`, as they were sent.
+async fn receive(body: &mut Incoming) -> Result<Bytes, Error> {
+    let after = limits::EVENTS_SILENCE_MAX;
+    let frame = timeout(after, body.frame())
+        .await
+        .map_err(|_| Error::Timeout { after })?
+        .ok_or_else(|| Error::Disconnected("the server has ended the stream".into(), None))?
+        .map_err(|error| Error::Disconnected(error.into(), None))?;
+    Ok(frame.into_data().unwrap_or_default())
 }

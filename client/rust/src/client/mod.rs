@@ -22,6 +22,7 @@ use crate::endpoint_pool::{Endpoint, EndpointPool};
 use crate::error::{Error, InvalidArgument};
 use crate::expiry::unix_seconds;
 use crate::future::CallFuture;
+use crate::gzip::GZIP;
 use crate::http_client::HttpClient;
 use crate::limits;
 use crate::retry::RetryPolicy;
@@ -29,7 +30,7 @@ use crate::sign::{Signer, ToSign};
 use crate::take::Cancellations;
 use crate::trace::TraceSource;
 use bytes::Bytes;
-use http::header::{ACCEPT, CONTENT_TYPE, DATE, HOST, USER_AGENT};
+use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, DATE, HOST, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Request};
 use http_body_util::Full;
 use std::sync::Arc;
@@ -272,6 +273,10 @@ impl K2vClient {
             // The server may choose HTTP/2, where nginx rejects a `Host` header in addition to
             // `:authority`. For HTTP/1.1, hyper adds the header from the URI.
             headers.remove(HOST);
+        }
+        // This header is not signed, because proxies rewrite it.
+        if call.accepts_gzip {
+            headers.insert(ACCEPT_ENCODING, GZIP);
         }
         if let Some(trace) = &inner.trace {
             trace.add_to(&mut headers);

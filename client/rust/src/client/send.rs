@@ -14,7 +14,7 @@ use crate::http_client::HttpClient;
 use crate::retry::{Attempts, RetryDecision, Safety};
 use crate::throttle::Throttle;
 use crate::trace::request_id;
-use crate::{limits, outage, trace};
+use crate::{gzip, limits, outage, trace};
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
 use http::header::DATE;
@@ -376,6 +376,9 @@ impl K2vClient {
             // gets the same list.
             Err(error) if head.status == StatusCode::PRECONDITION_FAILED => {
                 return Err(error.in_answer(request_id(&head.headers)));
+            }
+            Ok(body) if gzip::is_compressed(&head.headers) => {
+                gzip::decompress(&body, bytes_max).unwrap_or_default()
             }
             // A proxy's error page may be too long or truncated. The status is enough in that case.
             body => body.unwrap_or_default(),
