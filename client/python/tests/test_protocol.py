@@ -203,18 +203,6 @@ class Protocol(unittest.TestCase):
 
         self.assertEqual([item.sort_key for item in self.answered_by(answer).items()], ["a"])
 
-    def test_a_watch_asks_for_gzip_also_for_its_refusal(self) -> None:
-        class Proxy(BaseHTTPRequestHandler):
-            def do_POST(self) -> None:
-                self.rfile.read(int(self.headers["content-length"]))
-                body = json.dumps({"code": self.headers["accept-encoding"], "message": ""}).encode()
-                self.wfile.write(b"HTTP/1.1 403 -\r\ncontent-encoding: gzip\r\n\r\n" + zlib.compress(body, wbits=31))
-
-        items = self.enterContext(k2v.Bucket("b", f"http://{self.start(Proxy)}", KEY))["p"]
-        with self.assertRaises(k2v.Denied) as refusal:
-            next(items.watch())
-        self.assertEqual(refusal.exception.code, "gzip")
-
     def test_gzip_is_decoded_at_once_in_bounded_steps_and_must_end_with_its_response(self) -> None:
         for ending in ("whole", "truncated", "damaged", "continued"):
             response, gzip = Response(), zlib.compressobj(wbits=31)

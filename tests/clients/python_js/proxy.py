@@ -42,7 +42,8 @@ With the following faults, the request reaches the node:
     repeat        sends the request twice, and returns the second response
     trace         returns 400 if a call has no `traceparent`, and otherwise rewrites that header
     limit         returns 414 for a URL, and 431 for a header, of more than 2,048 bytes
-    compress      compresses JSON if the request accepts gzip, and turns every `ETag: "x"` into `W/"x-gzip"`
+    compress      compresses JSON if the request accepts gzip, and turns every `ETag: "x"` into `W/"x-gzip"`;
+                  rejects a watch that does not accept gzip
     plain         removes Troupe's headers from the response
     misdate       sets the response's date to the year 2100
 """
@@ -243,6 +244,8 @@ class FaultyProxy(Handler):
         if self.entries and fault in PIPELINE_REFUSALS:
             return PIPELINE_REFUSALS[fault]
         if fault == "trace" and any("traceparent" not in call for call in self.entries or [self.headers]):
+            return 400, [], b'{"code": "InvalidRequest", "message": ""}'
+        if fault == "compress" and "watch" in self.keywords() and "gzip" not in self.headers.get("accept-encoding", ""):
             return 400, [], b'{"code": "InvalidRequest", "message": ""}'
         if fault == "limit" and len(self.path) > LINE_BYTES_MAX:
             return 414, []

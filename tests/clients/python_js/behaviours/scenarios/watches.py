@@ -1,7 +1,7 @@
 """Scenarios for polls and watches."""
 
 from remote import write
-from stage import CLIENT, SURVIVORS, Proxy, changes_until, equal, fails, until_item, until_ready
+from stage import CLIENT, KEY, SURVIVORS, Proxy, changes_until, equal, fails, until_item, until_ready
 
 
 def cursor_after(watch, is_due) -> str:
@@ -41,6 +41,20 @@ def watch_yields_content_then_changes(stage, key, items) -> None:
     items.replace("b", "3", etag=until_item(watch, "b", "2").etag)
     items.delete("a")
     until_item(watch, "a", None)
+
+
+def watch_is_compressed_and_delays_no_event(stage, key, items) -> None:
+    proxy = Proxy("all:compress+")
+    watch = stage.closing(stage.behind(proxy).watch())
+    until_ready(watch)
+    # A node compresses neither the shortest nor the longest of these values.
+    for length in (1, 2000, 24_500, 500_000, 1 << 20):
+        items.set("a", "x" * length)
+        until_item(watch, "a", "x" * length)
+
+    # The proxy compresses the rejection.
+    stranger = stage.open([proxy.url], KEY | {"secret_access_key": "wrong"})
+    equal(fails("Denied", stranger[key].watch().next).code, "AccessDenied")
 
 
 def watch_says_why_it_resets(kv, key, items) -> None:
