@@ -11,19 +11,21 @@ use super::rows::{
     DecreePosition, Row, RowError, acceptor_row, is_decreed, is_local, position_row, read_acceptor,
     read_position,
 };
+use super::snapshot::AccessIndex;
 use super::state::ControlState;
 use crate::layout::Layout;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::format::{FormatRange, FormatVersion, SUPPORTED};
 use troupe_base::ids::{ClusterId, NodeId};
 
-/// The control-plane state that this node has stored durably, with the layout and the digests that
-/// are derived from it.
+/// The control-plane state that this node has stored durably, with the layout, the index and the
+/// digests that are derived from it.
 #[derive(Debug)]
 pub(super) struct DurableState {
     node: NodeId,
     state: ControlState,
     layout: Layout,
+    access: AccessIndex,
     position: DecreePosition,
     acceptor: Acceptor,
     digests: RowDigests,
@@ -69,6 +71,7 @@ impl DurableState {
         Ok(DurableState {
             node,
             layout: state.layout(),
+            access: AccessIndex::of(&state),
             position: read_position(rows)?,
             acceptor: read_acceptor(rows)?,
             digests: RowDigests::of(&state.to_rows()),
@@ -101,6 +104,10 @@ impl DurableState {
 
     pub(super) fn layout(&self) -> &Layout {
         &self.layout
+    }
+
+    pub(super) fn access(&self) -> &AccessIndex {
+        &self.access
     }
 
     pub(super) fn cluster(&self) -> Option<ClusterId> {
@@ -281,9 +288,11 @@ impl DurableState {
             let mut kept = self.state.to_rows();
             kept.retain(|(key, _)| !dropped.contains(key));
             self.state = ControlState::from_peer(&kept);
+            self.access = AccessIndex::of(&self.state);
             self.digests = RowDigests::of(&kept);
         }
         self.state.merge_with(delta);
+        self.access.update(&self.state, delta);
         self.digests.put(&rows);
 
         if change.keeps_layout() {

@@ -78,7 +78,7 @@ impl Catalog {
             secret: with_secrets.then(|| key.secret.reveal().to_owned()),
             expires_ms: key.expires_ms,
             may_create_buckets: key.may_create_buckets,
-            is_imported: control.imported.contains(&Imported::Key(key.id)),
+            is_imported: control.access.imported.contains(&Imported::Key(key.id)),
             limits: key.limits,
         };
         let marker_keys = control.token_key.marker_keys();
@@ -348,7 +348,10 @@ impl BucketEntry {
             grants: grants.collect(),
             quotas: bucket.quotas,
             cors_rules: bucket.cors_rules.clone(),
-            is_imported: control.imported.contains(&Imported::Bucket(bucket.id)),
+            is_imported: control
+                .access
+                .imported
+                .contains(&Imported::Bucket(bucket.id)),
         }
     }
 }

@@ -34,6 +34,7 @@ pub(crate) struct Plan {
 impl Plan {
     pub(crate) fn of(garage: &GarageState, troupe: &ControlSnapshot) -> Plan {
         let tags = troupe
+            .access
             .bucket_ids
             .iter()
             .map(|id| id.0[..BUCKET_TAG_BYTES].to_vec())
@@ -113,7 +114,7 @@ impl Planner<'_> {
     fn is_imported(&self, id: BucketId) -> bool {
         self.plan.buckets.contains(&id)
             || self.troupe.bucket(id).is_some()
-                && self.troupe.imported.contains(&Imported::Bucket(id))
+                && self.troupe.access.imported.contains(&Imported::Bucket(id))
     }
 
     fn bucket(&mut self, id: &str, wanted: &GarageBucket) -> Result<(), Refusal> {
@@ -131,7 +132,7 @@ impl Planner<'_> {
         if present.is_none() {
             let is_tag_free = self.tags.insert(id.0[..BUCKET_TAG_BYTES].to_vec());
             if !is_tag_free {
-                return Err(if self.troupe.bucket_ids.contains(&id) {
+                return Err(if self.troupe.access.bucket_ids.contains(&id) {
                     "it was deleted in Troupe: run `troupe bucket undelete` within a day, or delete it in Garage too".into()
                 } else {
                     "its id begins like that of another bucket: recreate it in Garage".into()
@@ -167,7 +168,7 @@ impl Planner<'_> {
             ..
         } = *wanted;
 
-        if self.troupe.deleted_keys.contains(&id) {
+        if self.troupe.access.deleted_keys.contains(&id) {
             return Err(
                 "it was deleted in Troupe, which never uses an id again: replace it in Garage"
                     .into(),
@@ -180,7 +181,7 @@ impl Planner<'_> {
             );
         }
 
-        let imported = present.filter(|_| self.troupe.imported.contains(&Imported::Key(id)));
+        let imported = present.filter(|_| self.troupe.access.imported.contains(&Imported::Key(id)));
         // Do not extend the lifetime of a key that an operator has disabled in Troupe, because its
         // secret may have leaked.
         let own_end = present
@@ -226,7 +227,7 @@ impl Planner<'_> {
         if let Some(key) = self
             .troupe
             .key(id)
-            .filter(|key| self.troupe.imported.contains(&Imported::Key(key.id)))
+            .filter(|key| self.troupe.access.imported.contains(&Imported::Key(key.id)))
         {
             if !key.is_expired(REVOKED_MS) {
                 self.plan
@@ -254,7 +255,7 @@ impl Planner<'_> {
             // goes with the revocations only if both are marked already.
             let is_marked = [Imported::Key(key), Imported::Bucket(id)]
                 .iter()
-                .all(|mark| self.troupe.imported.contains(mark));
+                .all(|mark| self.troupe.access.imported.contains(mark));
             let denials = if is_marked {
                 &mut self.plan.revocations
             } else {
@@ -364,7 +365,7 @@ fn unread_keys(
         .filter(|(id, _)| !garage.keys.contains_key(*id));
     let unread = unread.filter_map(|(id, listed)| {
         let key = troupe.key(id).filter(|key| {
-            troupe.imported.contains(&Imported::Key(key.id)) && !key.is_expired(REVOKED_MS)
+            troupe.access.imported.contains(&Imported::Key(key.id)) && !key.is_expired(REVOKED_MS)
         })?;
         let KeySummary {
             name,

@@ -29,7 +29,10 @@ pub struct SyncReport {
 impl SyncReport {
     pub(crate) fn of(plan: &Plan, garage: &GarageState, troupe: &ControlSnapshot) -> SyncReport {
         let unlisted = troupe.buckets().into_iter().filter(|bucket| {
-            troupe.imported.contains(&Imported::Bucket(bucket.id))
+            troupe
+                .access
+                .imported
+                .contains(&Imported::Bucket(bucket.id))
                 && !plan.buckets.contains(&bucket.id)
         });
 

@@ -117,9 +117,9 @@ impl GarageService {
     fn baseline(&self) -> Baseline {
         let troupe = self.control.snapshot();
         let mut keys = troupe.keys();
-        keys.retain(|key| troupe.imported.contains(&Imported::Key(key.id)));
+        keys.retain(|key| troupe.access.imported.contains(&Imported::Key(key.id)));
         let granted = keys.iter().flat_map(|key| key.buckets());
-        let granted = granted.filter(|id| troupe.imported.contains(&Imported::Bucket(*id)));
+        let granted = granted.filter(|id| troupe.access.imported.contains(&Imported::Bucket(*id)));
         Baseline {
             revision: troupe.import_revision,
             keys: keys
@@ -129,10 +129,12 @@ impl GarageService {
                 .collect(),
             buckets: granted.map(|id| id.to_string()).collect(),
             has_keys: !keys.is_empty(),
-            has_buckets: troupe
-                .buckets()
-                .iter()
-                .any(|bucket| troupe.imported.contains(&Imported::Bucket(bucket.id))),
+            has_buckets: troupe.buckets().iter().any(|bucket| {
+                troupe
+                    .access
+                    .imported
+                    .contains(&Imported::Bucket(bucket.id))
+            }),
         }
     }
 

@@ -112,8 +112,8 @@ pub(super) fn undelete(
     alias: Option<Alias>,
 ) -> Result<ControlState, ControlError> {
     let deleted = state
-        .deleted_buckets()
-        .find(|deleted| deleted.id == id && deleted.can_return(timestamp.time_ms));
+        .deleted_bucket(id)
+        .filter(|deleted| deleted.can_return(timestamp.time_ms));
     let DeletedBucket { names, .. } = deleted.ok_or(ControlError::NoSuchBucket(id))?;
 
     let mut delta = set_closing(state, timestamp, id, Closing::Open);
@@ -223,16 +223,22 @@ impl ControlState {
     /// Returns the deleted buckets whose deletion has not been made permanent yet. This may include
     /// buckets that are already too old to undelete.
     pub(crate) fn deleted_buckets(&self) -> impl Iterator<Item = DeletedBucket> {
-        self.closing.iter().filter_map(|(id, closing)| {
-            match (closing.get(), self.buckets.get(id)?) {
-                (Closing::Deleted(names), Lifetime::Live(_)) => Some(DeletedBucket {
-                    id: *id,
-                    deleted_ms: closing.timestamp().time_ms,
-                    names: names.clone(),
-                }),
-                _ => None,
-            }
-        })
+        self.closing
+            .keys()
+            .filter_map(|id| self.deleted_bucket(*id))
+    }
+
+    /// Returns the bucket `id` if it is among the [`ControlState::deleted_buckets`].
+    pub(crate) fn deleted_bucket(&self, id: BucketId) -> Option<DeletedBucket> {
+        let closing = self.closing.get(&id)?;
+        match (closing.get(), self.buckets.get(&id)?) {
+            (Closing::Deleted(names), Lifetime::Live(_)) => Some(DeletedBucket {
+                id,
+                deleted_ms: closing.timestamp().time_ms,
+                names: names.clone(),
+            }),
+            _ => None,
+        }
     }
 
     pub(crate) fn live_bucket(&self, id: BucketId) -> Result<&BucketState, ControlError> {

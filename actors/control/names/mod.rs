@@ -10,6 +10,7 @@ use super::limits::{
 };
 use core::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
+use std::borrow::Borrow;
 use std::fmt;
 use std::str::FromStr;
 use troupe_base::limits::{ALIAS_BYTES, CONTROL_TEXT_BYTES_MAX};
@@ -48,6 +49,12 @@ pub struct Alias(String);
 
 impl Alias {
     pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl Borrow<str> for Alias {
+    fn borrow(&self) -> &str {
         &self.0
     }
 }

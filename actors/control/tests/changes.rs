@@ -272,6 +272,37 @@ fn everything_is_there_after_a_restart_and_later_changes_win_even_if_the_clock_w
     );
 }
 
+#[test]
+fn a_change_copies_only_the_keys_that_it_touches_and_leaves_earlier_snapshots_alone() {
+    let mut plane = plane_with_bucket_and_key();
+    let id_of = |number: u16| {
+        let [high, low] = number.to_be_bytes();
+        KeyId::from_random([high, low, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0])
+    };
+    for key in (0..600).map(id_of) {
+        plane.run(create_key(key, "user")).unwrap();
+        let allow = Command::Allow {
+            key,
+            id: BUCKET,
+            permissions: READ,
+        };
+        plane.run(allow).unwrap();
+    }
+
+    let before = std::sync::Arc::clone(&plane.snapshot);
+    for id in (0..600).step_by(2).map(id_of) {
+        plane.run(Command::DeleteKey { id }).unwrap();
+    }
+    for number in 0..600 {
+        let old = before.key_by_id(id_of(number)).unwrap();
+        let new = plane.snapshot.key_by_id(id_of(number));
+        let is_shared = new.map(|new| std::ptr::eq(old, new));
+        assert_eq!(is_shared, (number % 2 == 1).then_some(true));
+    }
+    let updated = plane.snapshot.access.clone();
+    assert_eq!(updated, plane.restarted().snapshot.access);
+}
+
 fn storage(capacity_bytes: u64) -> StagedRole {
     StagedRole::Assign(NodeRole {
         zone: "z".to_owned(),

@@ -152,6 +152,7 @@ fn snapshot_of(rows: &StoredRows) -> ControlSnapshot {
     let state = ControlState::from_rows(&listed(rows)).unwrap();
     ControlSnapshot::of(
         &state,
+        AccessIndex::of(&state),
         state.cluster_id(),
         &[0; 32],
         &state.layout(),
@@ -212,6 +213,6 @@ proptest! {
         here.merge_with(&there);
         there.merge_with(&before);
         prop_assert_eq!(&here, &there);
-        check_links(&ControlSnapshot::of(&here, here.cluster_id(), &[0; 32], &here.layout(), Trusted::Anyone));
+        check_links(&ControlSnapshot::of(&here, AccessIndex::of(&here), here.cluster_id(), &[0; 32], &here.layout(), Trusted::Anyone));
     }
 }

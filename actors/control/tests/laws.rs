@@ -337,6 +337,19 @@ proptest! {
         prop_assert_eq!(merged(a.clone(), &b), merged(b, &a));
     }
 
+    /// The states are unrelated, so aliases and permissions also arrive before their buckets and keys.
+    #[test]
+    fn an_updated_index_equals_a_rebuilt_index(gossip in vec(state(), 1..8)) {
+        let mut state = ControlState::default();
+        let mut index = AccessIndex::default();
+        for rows in gossip {
+            let delta = state.gain(&rows);
+            state.merge_with(&delta);
+            index.update(&state, &delta);
+            prop_assert_eq!(&index, &AccessIndex::of(&state));
+        }
+    }
+
     #[test]
     fn merging_is_associative(a in state(), b in state(), c in state()) {
         prop_assert_eq!(merged(merged(a.clone(), &b), &c), merged(a, &merged(b, &c)));

@@ -276,7 +276,8 @@ async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
 }
 
 async fn list_deleted(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let mut buckets = admin.control.snapshot().deleted_buckets.clone();
+    let snapshot = admin.control.snapshot();
+    let mut buckets: Vec<_> = snapshot.access.deleted_buckets.values().collect();
     buckets.sort_by_key(|bucket| bucket.deleted_ms);
     let buckets = buckets
         .iter()

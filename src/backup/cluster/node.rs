@@ -378,7 +378,7 @@ fn used_ids(control: &ControlSnapshot, bucket: &BucketEntry) -> impl Iterator<It
     [bucket.id]
         .into_iter()
         .chain(bucket.successors())
-        .take_while(|id| control.bucket_ids.contains(id))
+        .take_while(|id| control.access.bucket_ids.contains(id))
 }
 
 fn former_grants(control: &Control, bucket: &BucketEntry) -> Option<Vec<GrantEntry>> {
@@ -386,7 +386,12 @@ fn former_grants(control: &Control, bucket: &BucketEntry) -> Option<Vec<GrantEnt
     let deleted = used_ids(&control, bucket)
         .filter(|id| control.bucket(*id).is_none())
         .last()?;
-    let grants = control.former_grants.get(&deleted).into_iter().flatten();
+    let grants = control
+        .access
+        .former_grants
+        .get(&deleted)
+        .into_iter()
+        .flatten();
     Some(
         grants
             .map(|(key, grant)| GrantEntry::new(key.to_string(), grant.clone()))
@@ -408,7 +413,7 @@ fn denied(
     used_ids(&control, bucket)
         .filter(|id| control.bucket(*id).is_some())
         .chain(target)
-        .filter_map(|id| control.denied.get(&id))
+        .filter_map(|id| control.access.denied.get(&id))
         .flatten()
         .map(|(key, permissions)| (key.to_string(), *permissions))
         .collect()
@@ -479,6 +484,7 @@ async fn create_key(control: &Control, key: &KeyEntry) -> Result<bool, BackupErr
 fn deleted_keys(control: &Control) -> Vec<String> {
     let snapshot = control.snapshot();
     snapshot
+        .access
         .deleted_keys
         .iter()
         .map(ToString::to_string)
@@ -519,7 +525,7 @@ fn restrictions(
     let id = present.id;
 
     // Mark the key as imported. Otherwise it would remain valid after it is deleted in Garage.
-    if key.is_imported && !control.imported.contains(&Imported::Key(id)) {
+    if key.is_imported && !control.access.imported.contains(&Imported::Key(id)) {
         let changes = vec![ImportChange::Key {
             id,
             secret: present.secret.clone(),

@@ -269,7 +269,7 @@ impl Site {
         let control = self.service.control.snapshot().clone();
         let all = (0..).map(|number| format!("key-{number:04}").parse::<KeyId>().unwrap());
         let keys: Vec<KeyId> = all
-            .filter(|key| !control.deleted_keys.contains(key))
+            .filter(|key| !control.access.deleted_keys.contains(key))
             .take(self.circumstances.keys)
             .collect();
         let key = self.pick(&keys);
@@ -487,6 +487,7 @@ impl Site {
         let control = self.service.control.snapshot().clone();
         let mut state = State {
             deleted_keys: control
+                .access
                 .deleted_keys
                 .iter()
                 .map(ToString::to_string)
@@ -500,15 +501,15 @@ impl Site {
                 expires_ms: key.expires_ms,
                 may_create_buckets: key.may_create_buckets,
                 limits: key.limits,
-                is_imported: control.imported.contains(&Imported::Key(key.id)),
+                is_imported: control.access.imported.contains(&Imported::Key(key.id)),
                 is_signed_out: control.all_revoked_up_to_ms(key, wall_now()) >= Some(since.0),
             };
             state.keys.insert(key.id.to_string(), plain);
         }
 
-        for &id in &control.bucket_ids {
+        for &id in &control.access.bucket_ids {
             let Some(bucket) = control.bucket(id) else {
-                let grants = control.former_grants.get(&id).into_iter().flatten();
+                let grants = control.access.former_grants.get(&id).into_iter().flatten();
                 state.deleted_buckets.insert(
                     id,
                     grants
@@ -539,7 +540,7 @@ impl Site {
                 denied,
                 quotas: bucket.quotas,
                 cors_rules: bucket.cors_rules.clone(),
-                is_imported: control.imported.contains(&Imported::Bucket(id)),
+                is_imported: control.access.imported.contains(&Imported::Bucket(id)),
                 origin: origin.map(|origin| origin.backup.bucket),
                 items: items(&self.service.replicas, id).await,
             };

@@ -3,14 +3,18 @@
 //! A request makes about ten lookups. The maps use a fast hash instead of SipHash, because only
 //! operators choose their keys.
 
+mod index;
+
+pub use index::AccessIndex;
+
 use super::clock_corrections::{ClockCorrections, RevocationDate};
 use super::cors::CorsRule;
-use super::entities::{BucketNames, ClusterFormat, Imported, Limits, Quotas};
-use super::merge::{Lifetime, Timestamp};
+use super::entities::{BucketNames, ClusterFormat, Limits, Quotas};
+use super::merge::Timestamp;
 use super::names::{AdminTokenId, Alias, FreeText, KeyId, SecretKey};
 use super::state::ControlState;
 use crate::layout::{Layout, LayoutVersion, ParameterChanges, StagedRole};
-use foldhash::{HashMap, HashMapExt};
+use foldhash::HashMap;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,11 +55,12 @@ pub struct Prefixes {
 }
 
 /// A bucket that has not been deleted, with its aliases and settings.
-#[derive(Clone, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Bucket {
     pub id: BucketId,
     /// The creation time, in milliseconds since 1970.
     pub created_ms: u64,
+    /// The bucket's global aliases. Like the next two lists, they are sorted.
     pub global_aliases: Vec<Alias>,
     /// The bucket's local aliases, each with the access key that can use it.
     pub local_aliases: Vec<(KeyId, Alias)>,
@@ -77,7 +82,7 @@ impl Bucket {
     }
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DeletedBucket {
     pub id: BucketId,
     /// The time at which the bucket was deleted, in milliseconds since 1970.
@@ -95,7 +100,7 @@ impl DeletedBucket {
 }
 
 /// An access key that exists. It may have expired.
-#[derive(Clone, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AccessKey {
     pub id: KeyId,
     /// The secret with which clients sign requests for this key.
@@ -113,7 +118,7 @@ pub struct AccessKey {
     /// revocations for all keys.
     all_revoked: Vec<RevocationDate>,
     permissions: HashMap<BucketId, (Permissions, Prefixes)>,
-    local_aliases: HashMap<String, BucketId>,
+    local_aliases: HashMap<Alias, BucketId>,
 }
 
 impl AccessKey {
@@ -160,7 +165,7 @@ impl AccessKey {
 }
 
 /// A token of the admin API that exists. It may have expired.
-#[derive(Clone, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AdminToken {
     /// The token's public id, which is the part of the bearer token before the dot.
     pub id: AdminTokenId,
@@ -214,21 +219,7 @@ pub struct ControlSnapshot {
     pub format: ClusterFormat,
     /// The nodes that may read and write items and make admin calls.
     pub trusted: Trusted,
-    /// The deleted buckets whose settings are still stored. [`DeletedBucket::can_return`] tells
-    /// whether such a bucket can still be undeleted.
-    pub deleted_buckets: Vec<DeletedBucket>,
-    /// The permissions that existing keys had on each deleted bucket. They do not grant any access.
-    pub former_grants: BTreeMap<BucketId, BTreeMap<KeyId, (Permissions, Prefixes)>>,
-    /// For each bucket, the permissions that were explicitly revoked from existing keys and have
-    /// not been granted again. Restoring a backup must not grant them.
-    pub denied: BTreeMap<BucketId, BTreeMap<KeyId, Permissions>>,
-    /// The ids of all buckets, including deleted buckets. Ids are never reused.
-    pub bucket_ids: BTreeSet<BucketId>,
-    /// The ids of deleted access keys. Ids are never reused.
-    pub deleted_keys: BTreeSet<KeyId>,
-    /// The keys and buckets that are marked as imported from another server, even if they have been
-    /// deleted since. Later imports may change them.
-    pub imported: BTreeSet<Imported>,
+    pub access: AccessIndex,
     /// The number of imports applied so far, which is used to detect concurrent imports. See
     /// [`Command::Import`](crate::Command::Import).
     pub import_revision: u64,
@@ -236,13 +227,6 @@ pub struct ControlSnapshot {
     /// no continuous backup is expected, because none was ever configured or an operator has
     /// retired it.
     pub backup_nodes: Option<BTreeSet<NodeId>>,
-    buckets: HashMap<BucketId, Bucket>,
-    keys: HashMap<KeyId, AccessKey>,
-    admin_tokens: BTreeMap<AdminTokenId, AdminToken>,
-    global_aliases: HashMap<String, BucketId>,
-    /// For each name that is a local alias, the CORS rules of the bucket with that global alias, if
-    /// any, followed by the deduplicated rules of all buckets with that local alias.
-    local_cors_rules: BTreeMap<String, Vec<CorsRule>>,
 }
 
 impl ControlSnapshot {
@@ -254,7 +238,7 @@ impl ControlSnapshot {
     /// Looks up an access key by the id string in a request. Returns `None` if the id is malformed
     /// or unknown.
     pub fn key(&self, id: &str) -> Option<&AccessKey> {
-        self.keys.get(&id.parse().ok()?)
+        self.key_by_id(id.parse().ok()?)
     }
 
     /// Returns the cutoff of the revocations that cover all temporary credentials of `key`, as
@@ -268,7 +252,8 @@ impl ControlSnapshot {
     /// Returns whether any access key has a revocation that was made while the clocks were behind,
     /// and that recording a clock correction at `now` would date.
     pub fn awaits_clock_correction(&self, now: WallMs) -> bool {
-        self.keys.values().any(|key| self.awaits_date(key, now))
+        let mut keys = self.access.keys.values();
+        keys.any(|key| self.awaits_date(key, now))
     }
 
     /// Returns whether `key` has a revocation that was made while the clocks were behind, and that
@@ -279,7 +264,7 @@ impl ControlSnapshot {
     }
 
     pub fn key_by_id(&self, id: KeyId) -> Option<&AccessKey> {
-        self.keys.get(&id)
+        self.access.keys.get(&id).map(Arc::as_ref)
     }
 
     /// Resolves `name` for `key`: as a local alias, then as a global alias, then as an id in hex.
@@ -287,15 +272,15 @@ impl ControlSnapshot {
         let id = key
             .local_aliases
             .get(name)
-            .or_else(|| self.global_aliases.get(name))
+            .or_else(|| self.access.global_aliases.get(name))
             .copied();
-        self.buckets.get(&id.or_else(|| name.parse().ok())?)
+        self.bucket(id.or_else(|| name.parse().ok())?)
     }
 
     /// Resolves `name` without a key: as a global alias, then as an id in hex.
     pub fn resolve_global(&self, name: &str) -> Option<&Bucket> {
-        let id = self.global_aliases.get(name).copied();
-        self.buckets.get(&id.or_else(|| name.parse().ok())?)
+        let id = self.access.global_aliases.get(name).copied();
+        self.bucket(id.or_else(|| name.parse().ok())?)
     }
 
     /// Returns the CORS rules for an unsigned request to the bucket `name`.
@@ -305,49 +290,59 @@ impl ControlSnapshot {
     /// [`ControlSnapshot::resolve_global`]. Returns an empty slice if no bucket matches.
     pub fn cors_rules(&self, name: &str) -> &[CorsRule] {
         let global = self.resolve_global(name).map(|bucket| &bucket.cors_rules);
-        self.local_cors_rules
+        self.access
+            .local_cors_rules
             .get(name)
             .or(global)
             .map_or(&[], Vec::as_slice)
     }
 
     pub fn bucket(&self, id: BucketId) -> Option<&Bucket> {
-        self.buckets.get(&id)
+        self.access.buckets.get(&id).map(Arc::as_ref)
     }
 
     /// Returns all buckets, sorted by id.
     pub fn buckets(&self) -> Vec<&Bucket> {
-        let mut buckets: Vec<_> = self.buckets.values().collect();
+        let mut buckets: Vec<_> = self.access.buckets.values().map(Arc::as_ref).collect();
         buckets.sort_unstable_by_key(|bucket| bucket.id);
         buckets
     }
 
     /// Returns all access keys, sorted by id.
     pub fn keys(&self) -> Vec<&AccessKey> {
-        let mut keys: Vec<_> = self.keys.values().collect();
+        let mut keys: Vec<_> = self.access.keys.values().map(Arc::as_ref).collect();
         keys.sort_unstable_by_key(|key| key.id);
         keys
     }
 
     pub fn admin_token(&self, id: AdminTokenId) -> Option<&AdminToken> {
-        self.admin_tokens.get(&id)
+        self.access.admin_tokens.get(&id)
     }
 
     /// Returns all admin tokens, sorted by id.
     pub fn admin_tokens(&self) -> impl Iterator<Item = &AdminToken> {
-        self.admin_tokens.values()
+        self.access.admin_tokens.values()
     }
 
     /// The snapshot of a node that has not loaded its rows yet.
     pub(super) fn empty(spare: &[u8; 32]) -> ControlSnapshot {
         let state = ControlState::default();
-        ControlSnapshot::of(&state, None, spare, &state.layout(), Trusted::Anyone)
+        let access = AccessIndex::default();
+        ControlSnapshot::of(
+            &state,
+            access,
+            None,
+            spare,
+            &state.layout(),
+            Trusted::Anyone,
+        )
     }
 
-    /// Builds a snapshot of `state`. `spare` is used as the key for causality tokens if the state
-    /// has no cluster secret yet.
+    /// Builds a snapshot of `state`, whose index is `access`. `spare` is used as the key for
+    /// causality tokens if the state has no cluster secret yet.
     pub(super) fn of(
         state: &ControlState,
+        access: AccessIndex,
         cluster: Option<ClusterId>,
         spare: &[u8; 32],
         layout: &Layout,
@@ -367,7 +362,7 @@ impl ControlSnapshot {
             .staged_roles
             .iter()
             .map(|(node, change)| (*node, change.get().clone()));
-        let mut snapshot = ControlSnapshot {
+        ControlSnapshot {
             clock_corrections: ClockCorrections(state.clock_corrections.clone()),
             layout: layout.clone(),
             token_key,
@@ -382,170 +377,11 @@ impl ControlSnapshot {
             voter_version: state.voter_version,
             format: state.format,
             trusted,
-            deleted_buckets: state.deleted_buckets().collect(),
-            former_grants: BTreeMap::new(),
-            denied: BTreeMap::new(),
-            bucket_ids: state.buckets.keys().copied().collect(),
-            deleted_keys: state
-                .keys
-                .iter()
-                .filter_map(|(id, key)| key.live().is_none().then_some(*id))
-                .collect(),
-            imported: state.imported.clone(),
+            access,
             import_revision: state.import_revision,
             backup_nodes: state.backup_nodes().cloned(),
-            buckets: live_buckets(state),
-            keys: live_keys(state),
-            admin_tokens: live_admin_tokens(state),
-            global_aliases: HashMap::new(),
-            local_cors_rules: BTreeMap::new(),
-        };
-
-        snapshot.link_aliases(state);
-        snapshot.link_permissions(state);
-        snapshot
-    }
-
-    /// Adds the aliases in `state` to the snapshot's buckets, keys and lookup tables, and collects
-    /// the CORS rules for each local alias. Skips aliases whose bucket or key no longer exists.
-    fn link_aliases(&mut self, state: &ControlState) {
-        for (alias, target) in &state.global_aliases {
-            if let Some(bucket) = target.get().and_then(|id| self.buckets.get_mut(&id)) {
-                self.global_aliases
-                    .insert(alias.as_str().to_owned(), bucket.id);
-                bucket.global_aliases.push(alias.clone());
-            }
-        }
-
-        for ((key, alias), target) in &state.local_aliases {
-            let bucket = target.get().and_then(|id| self.buckets.get_mut(&id));
-            if let (Some(bucket), Some(owner)) = (bucket, self.keys.get_mut(key)) {
-                owner
-                    .local_aliases
-                    .insert(alias.as_str().to_owned(), bucket.id);
-                bucket.local_aliases.push((*key, alias.clone()));
-                let rules = self
-                    .local_cors_rules
-                    .entry(alias.as_str().to_owned())
-                    .or_default();
-                rules.extend_from_slice(&bucket.cors_rules);
-            }
-        }
-
-        for (name, rules) in &mut self.local_cors_rules {
-            rules.sort_unstable();
-            rules.dedup();
-            // The first matching rule applies. The global bucket's rules go first, so that a local
-            // alias cannot override them.
-            if let Some(global) = self
-                .global_aliases
-                .get(name)
-                .and_then(|id| self.buckets.get(id))
-            {
-                rules.splice(..0, global.cors_rules.iter().cloned());
-            }
         }
     }
-
-    fn link_permissions(&mut self, state: &ControlState) {
-        for ((key, id), permission) in &state.permissions {
-            let denied = permission.denied();
-            if denied.any() && self.keys.contains_key(key) {
-                self.denied.entry(*id).or_default().insert(*key, denied);
-            }
-
-            let Some(key) = self.keys.get_mut(key).filter(|_| permission.get().any()) else {
-                continue;
-            };
-            let grant = (permission.get(), permission.prefixes());
-            if let Some(bucket) = self.buckets.get_mut(id) {
-                key.permissions.insert(*id, grant);
-                bucket.keys.push(key.id);
-            } else {
-                self.former_grants
-                    .entry(*id)
-                    .or_default()
-                    .insert(key.id, grant);
-            }
-        }
-    }
-}
-
-fn live_buckets(state: &ControlState) -> HashMap<BucketId, Bucket> {
-    let live = state
-        .buckets
-        .keys()
-        .filter_map(|id| Some((*id, state.live_bucket(*id).ok()?)));
-    live.map(|(id, bucket)| {
-        let quotas = state.quotas.get(&id).map_or_default(|quotas| *quotas.get());
-        let bucket = Bucket {
-            id,
-            created_ms: bucket.created_ms,
-            global_aliases: Vec::new(),
-            local_aliases: Vec::new(),
-            keys: Vec::new(),
-            cors_rules: bucket.cors_rules.get().clone(),
-            quotas,
-            closed: state.closed_at(id),
-        };
-        (id, bucket)
-    })
-    .collect()
-}
-
-fn live_keys(state: &ControlState) -> HashMap<KeyId, AccessKey> {
-    let live = state
-        .keys
-        .iter()
-        .filter_map(|(id, key)| Some((*id, key.live()?)));
-    live.map(|(id, key)| {
-        let key = AccessKey {
-            id,
-            secret: key.secret.get().clone(),
-            name: key.name.get().clone(),
-            created_ms: key.created_ms,
-            expires_ms: *key.expires_ms.get(),
-            may_create_buckets: *key.may_create_buckets.get(),
-            limits: state.limits_of(id),
-            all_revoked: all_revoked(state, id),
-            permissions: HashMap::new(),
-            local_aliases: HashMap::new(),
-        };
-        (id, key)
-    })
-    .collect()
-}
-
-fn all_revoked(state: &ControlState, key: KeyId) -> Vec<RevocationDate> {
-    [Some(key), None]
-        .iter()
-        .filter_map(|scope| state.revoked_up_to_ms.get(scope))
-        .flatten()
-        .map(|(&corrections, &unix_ms)| RevocationDate {
-            unix_ms,
-            corrections,
-        })
-        .collect()
-}
-
-fn live_admin_tokens(state: &ControlState) -> BTreeMap<AdminTokenId, AdminToken> {
-    let live = state
-        .admin_tokens
-        .iter()
-        .filter_map(|(id, token)| Some((*id, Lifetime::live(token)?)));
-    live.map(|(id, token)| {
-        let token = AdminToken {
-            id,
-            secret_sha256: token.secret_sha256,
-            name: token.name.get().clone(),
-            created_ms: token.created_ms,
-            expires_ms: *token.expires_ms.get(),
-            scope: token.scope.get().clone(),
-            creators: token.creators.clone(),
-        };
-        (id, token)
-    })
-    .collect()
 }
 
 /// The nodes that this node trusts, according to its local view of the layout. Cheap to clone.
