@@ -20,9 +20,14 @@ pub const EXPIRY_RETRY_MS: u64 = 1000;
 /// The maximum number of items from which one step of the expiry pass deletes expired values.
 pub const EXPIRY_STEP_ROWS: usize = 512;
 
-/// The maximum number of items from which expired values are deleted in one commit. A client's
-/// write waits behind at most one such commit.
+/// The maximum number of items from which expired values are deleted in one commit while the store
+/// takes other writes. A client's write waits behind at most one such commit.
 pub const EXPIRY_COMMIT_ROWS: usize = 96;
+
+/// If a store has committed no other item for this many milliseconds, a whole step of the expiry
+/// pass is written in one commit, which saves flushes. Only the first write after such a pause can
+/// wait behind a whole step.
+pub const EXPIRY_QUIET_MS: u64 = 100;
 
 /// If values expired at least this many milliseconds ago, a whole step of the expiry pass is
 /// written in one commit instead of several. This lets deletion catch up on a disk with slow syncs.

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
+use std::time::{Duration, Instant};
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{ItemKey, ShardIndex, SortKey};
 use troupe_base::limits::{
     EXPIRY_BACKLOG_DIVISOR, EXPIRY_COMMIT_ROWS, EXPIRY_LATE_MS, EXPIRY_OUT_OF_ORDER_ROWS_MAX,
-    EXPIRY_STEP_BYTES, EXPIRY_STEP_ROWS,
+    EXPIRY_QUIET_MS, EXPIRY_STEP_BYTES, EXPIRY_STEP_ROWS,
 };
-use troupe_causality::Expiry;
+use troupe_causality::{Expiry, StoreChange};
 use troupe_store::schedule::ScheduleKey;
 use troupe_store::{Snapshot, StoreError};
 
@@ -25,10 +26,14 @@ pub struct DuePage {
 impl DuePage {
     /// Splits the page into commits of at most [`EXPIRY_COMMIT_ROWS`] rows, each grouped by shard.
     ///
-    /// If the oldest row has been due for [`EXPIRY_LATE_MS`] or longer, returns the whole page as a
-    /// single commit, so that the deletion catches up.
-    pub(super) fn into_commits(self, now: WallMs) -> Vec<BTreeMap<ShardIndex, Vec<ScheduleKey>>> {
-        if now.0.saturating_sub(self.oldest.unix_ms()) >= EXPIRY_LATE_MS {
+    /// Returns the whole page as a single commit if the store [`is_quiet`](OtherWrites::is_quiet),
+    /// or if the oldest row has been due for [`EXPIRY_LATE_MS`], so that the deletion catches up.
+    pub(super) fn into_commits(
+        self,
+        now: WallMs,
+        is_quiet: bool,
+    ) -> Vec<BTreeMap<ShardIndex, Vec<ScheduleKey>>> {
+        if is_quiet || now.0.saturating_sub(self.oldest.unix_ms()) >= EXPIRY_LATE_MS {
             return vec![self.rows];
         }
         let mut commits: Vec<BTreeMap<ShardIndex, Vec<ScheduleKey>>> = Vec::new();
@@ -47,6 +52,44 @@ impl DuePage {
             "a commit that is on time is small, and not empty"
         );
         commits
+    }
+}
+
+/// Detects whether a store commits items other than the deletions of expired values.
+///
+/// A write is noticed if it commits between two deletions. The deletion rests for at least half of
+/// the time, so steady writes are soon noticed.
+#[derive(Debug)]
+pub(super) struct OtherWrites {
+    /// The store's latest commit at the last call.
+    known: StoreChange,
+    noticed_at: Instant,
+}
+
+impl OtherWrites {
+    /// Assumes that `last`, the store's latest commit, was a write at `now`.
+    pub(super) fn new(now: Instant, last: StoreChange) -> OtherWrites {
+        OtherWrites {
+            known: last,
+            noticed_at: now,
+        }
+    }
+
+    /// Records the store's latest commit after a period without deletions.
+    pub(super) fn observe(&mut self, now: Instant, last: StoreChange) {
+        if last != self.known {
+            *self = OtherWrites::new(now, last);
+        }
+    }
+
+    /// Records the store's latest commit right after a deletion.
+    pub(super) fn skip_to(&mut self, last: StoreChange) {
+        self.known = last;
+    }
+
+    /// Returns whether no write has been noticed for [`EXPIRY_QUIET_MS`].
+    pub(super) fn is_quiet(&self, now: Instant) -> bool {
+        now >= self.noticed_at + Duration::from_millis(EXPIRY_QUIET_MS)
     }
 }
 
@@ -92,12 +135,16 @@ impl ExpiryPass {
     ) -> Result<Option<DuePage>, StoreError> {
         // The name only affects which rows are processed first, so a read error can be ignored
         // here. The shard repeats the read when it expires the row, and reports the error then.
-        let name = |key: &ScheduleKey| {
-            let partition = snapshot.partition(key.item.partition).ok()??.partition;
+        let name = |hash| {
+            let partition = snapshot.partition(hash).ok()??.partition;
             Some([&partition.bucket.0, partition.key.as_str().as_bytes()].concat())
         };
         self.step(snapshot, |rows| {
-            keep_outliers(rows, |key| name(key).unwrap_or_default());
+            // The rows of a partition share one lookup.
+            let hashes: BTreeSet<_> = rows.iter().map(|row| row.item.partition).collect();
+            let with_name = |hash| (hash, name(hash).unwrap_or_default());
+            let names: BTreeMap<_, _> = hashes.into_iter().map(with_name).collect();
+            keep_outliers(rows, |row| names[&row.item.partition].clone());
         })
     }
 
@@ -204,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_step_is_split_into_short_commits_until_it_is_late() {
+    fn a_step_is_split_into_short_commits_unless_it_is_late_or_the_store_is_quiet() {
         let at = Expiry::at_ms(0).unwrap();
         let partition = troupe_base::ids::PartitionHash::of_bytes(b"p");
         let row = ScheduleKey {
@@ -220,15 +267,36 @@ mod tests {
             rows,
             is_full: false,
         };
-        let sizes = |now| -> Vec<usize> {
+        let sizes = |now, is_quiet| -> Vec<usize> {
             page.clone()
-                .into_commits(WallMs(now))
+                .into_commits(WallMs(now), is_quiet)
                 .iter()
                 .map(|rows| rows[&partition.shard()].len())
                 .collect()
         };
-        assert_eq!(sizes(EXPIRY_LATE_MS - 1), [EXPIRY_COMMIT_ROWS, 1]);
-        assert_eq!(sizes(EXPIRY_LATE_MS), [EXPIRY_COMMIT_ROWS + 1]);
+        assert_eq!(sizes(EXPIRY_LATE_MS - 1, false), [EXPIRY_COMMIT_ROWS, 1]);
+        assert_eq!(sizes(EXPIRY_LATE_MS, false), [EXPIRY_COMMIT_ROWS + 1]);
+        assert_eq!(sizes(0, true), [EXPIRY_COMMIT_ROWS + 1]);
+    }
+
+    #[test]
+    fn a_store_is_quiet_while_only_deletions_commit() {
+        let start = troupe_base::clock::monotonic_now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let commit = |commit_number| StoreChange {
+            commit_number,
+            ..StoreChange::default()
+        };
+        let mut others = OtherWrites::new(start, commit(1));
+        assert!(!others.is_quiet(at(EXPIRY_QUIET_MS - 1)));
+
+        others.skip_to(commit(2));
+        others.observe(at(EXPIRY_QUIET_MS), commit(2));
+        assert!(others.is_quiet(at(EXPIRY_QUIET_MS)));
+
+        others.observe(at(EXPIRY_QUIET_MS), commit(3));
+        assert!(!others.is_quiet(at(2 * EXPIRY_QUIET_MS - 1)));
+        assert!(others.is_quiet(at(2 * EXPIRY_QUIET_MS)));
     }
 
     #[test]

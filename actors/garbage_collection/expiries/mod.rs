@@ -11,6 +11,7 @@ mod core;
 
 pub use self::core::{DuePage, ExpiryPass};
 
+use self::core::OtherWrites;
 use actix::ArbiterHandle;
 use futures_util::future::join_all;
 use std::ops::{ControlFlow, Range};
@@ -23,6 +24,7 @@ use troupe_base::limits::{
     CLOCK_JUMP_MS_MIN, EXPIRY_DELAY_FACTOR, EXPIRY_IDLE_INTERVAL_MS, EXPIRY_PASS_INTERVAL_MS,
     EXPIRY_RETRY_MS,
 };
+use troupe_causality::StoreChange;
 use troupe_shard::Shards;
 use troupe_store::{Snapshot, Store, StoreError, StoreSnapshot};
 
@@ -62,6 +64,7 @@ pub fn start(shards: Shards, arbiter: &ArbiterHandle) -> Progress<ExpiryProgress
 async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
     let mut is_failing = false;
     let mut announcer = None;
+    let mut others = OtherWrites::new(monotonic_now(), last_commit(&shards));
     job::repeat(async move || {
         let ClusterTime {
             earliest: now,
@@ -69,12 +72,13 @@ async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
             ..
         } = shards.time().now();
         let began = monotonic_now();
+        others.observe(began, last_commit(&shards));
 
         let is_held_back = now.0.saturating_sub(upto.0) > CLOCK_JUMP_MS_MIN
             && is_any_due(&**shards.store(), now) == Ok(true);
         progress.lock().is_held_back = is_held_back;
 
-        let deleted = pass(&shards, upto, &progress).await;
+        let deleted = pass(&shards, upto, &mut others, &progress).await;
         let announced = announce(&shards, &mut announcer).await;
         let failure = deleted.and(announced).err();
         // Log only the first of consecutive failures.
@@ -121,6 +125,7 @@ fn is_any_due(store: &dyn Store, at: WallMs) -> Result<bool, String> {
 async fn pass(
     shards: &Shards,
     upto: WallMs,
+    others: &mut OtherWrites,
     progress: &Progress<ExpiryProgress>,
 ) -> Result<(), String> {
     let mut pass = ExpiryPass::new(upto);
@@ -135,7 +140,9 @@ async fn pass(
         };
         progress.lock().lag_ms = latest.0.saturating_sub(page.oldest.moment().0);
         let has_backlog = page.is_full;
-        result = delete(shards, upto, page, progress).await.and(result);
+        result = delete(shards, upto, page, others, progress)
+            .await
+            .and(result);
 
         // If there is a backlog, a second cursor reads ahead, so that the values of other users do
         // not wait behind the backlog.
@@ -146,7 +153,9 @@ async fn pass(
                 // The cluster time may have moved backwards since the cursor was extended.
                 page.rows
                     .retain(|_, rows| rows.iter().all(|row| row.at.is_due(latest)));
-                result = delete(shards, latest, page, progress).await.and(result);
+                result = delete(shards, latest, page, others, progress)
+                    .await
+                    .and(result);
             }
         }
     }
@@ -230,6 +239,7 @@ async fn delete(
     shards: &Shards,
     upto: WallMs,
     page: DuePage,
+    others: &mut OtherWrites,
     progress: &Progress<ExpiryProgress>,
 ) -> Result<(), String> {
     if page.rows.is_empty() {
@@ -238,7 +248,8 @@ async fn delete(
     }
 
     let mut result = Ok(());
-    for commit in page.into_commits(shards.time().now().deletes_upto) {
+    let is_quiet = others.is_quiet(monotonic_now());
+    for commit in page.into_commits(shards.time().now().deletes_upto, is_quiet) {
         let began = monotonic_now();
         let batches = commit.into_iter().map(|(shard, rows)| async move {
             (rows.len() as u64, shards.expire(shard, upto, rows).await)
@@ -252,9 +263,16 @@ async fn delete(
                 }
             }
         }
+
+        others.skip_to(last_commit(shards));
         job::rest(began, EXPIRY_DELAY_FACTOR).await;
+        others.observe(monotonic_now(), last_commit(shards));
     }
     result
+}
+
+fn last_commit(shards: &Shards) -> StoreChange {
+    shards.store().timelines().last_change()
 }
 
 fn read<T>(
