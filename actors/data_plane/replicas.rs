@@ -19,7 +19,7 @@ use troupe_polls::feed::{
     BucketFeed, BucketListed, BucketPosition, ListOptions, PartitionPosition, PartitionsFeed,
 };
 use troupe_polls::poll::ReadSetSubscription;
-use troupe_polls::range_poll::{RangeChanges, marker_renewal};
+use troupe_polls::range_poll::{RangeChanges, SharedReads, marker_renewal};
 use troupe_polls::stamps::fresh_stamp;
 use troupe_quorum::index::IndexPages;
 use troupe_quorum::item_read;
@@ -52,6 +52,7 @@ struct Operations {
     router: Arc<Router>,
     transactions: Arc<Transactions>,
     watched_buckets: WatchedBuckets,
+    shared_reads: SharedReads,
     quotas: QuotaScopes,
     revocations: Arc<RevocationCache>,
     issuer_clocks: IssuerClocks,
@@ -82,6 +83,7 @@ impl Replicas {
             router,
             transactions,
             watched_buckets: WatchedBuckets::default(),
+            shared_reads: SharedReads::default(),
             quotas: QuotaScopes::default(),
             revocations,
             issuer_clocks: IssuerClocks::default(),
@@ -514,6 +516,7 @@ impl Replicas {
     ) -> PartitionsFeed {
         PartitionsFeed::new(
             Arc::clone(self.router()),
+            self.operations.shared_reads.clone(),
             layout_changes,
             partitions,
             options,

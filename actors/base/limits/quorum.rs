@@ -391,6 +391,11 @@ pub const WATCH_INDEX_BYTES_MAX: usize = 16 << 10;
 /// one page. An item that exceeds its share is read later, when its partition is next to be sent.
 pub const WATCH_PARTITIONS_AHEAD: usize = 32;
 
+/// How long a watch waits for a read that another watch makes for both, in milliseconds. After
+/// that, the watch reads for itself. This does not follow the round trip, because it only bounds the
+/// delay that the other watch's stalled client can cause.
+pub const WATCH_SHARED_READ_MS_MAX: u64 = 1000;
+
 /// The bytes of item events after which a watch sends an event id (a resume position), even within
 /// a page. After a reconnect, the client receives at most this much again.
 pub const WATCH_ID_INTERVAL_BYTES: usize = 32 << 10;

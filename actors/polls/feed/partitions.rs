@@ -14,7 +14,7 @@
 use super::{EmitEvent, Feed, FeedEvent, ResetReason, UnmarkedBytes, keys_after};
 use crate::poll::ReadSetSubscription;
 use crate::poll::core::Event;
-use crate::range_poll::{ChangePages, PagePart, is_from_the_future, marker_renewal};
+use crate::range_poll::{ChangePages, PagePart, SharedReads, is_from_the_future, marker_renewal};
 use crate::stamps::{Gaps, StampKeeper};
 use futures_util::future::join_all;
 use std::cell::Cell;
@@ -84,6 +84,7 @@ pub struct ListOptions {
 /// A feed of the changes in a fixed list of partitions.
 pub struct PartitionsFeed {
     router: Arc<Router>,
+    shared_reads: SharedReads,
     layout_changes: ChangeListener,
     partitions: Vec<WatchedPartition>,
     stamps: StampKeeper,
@@ -120,6 +121,7 @@ impl WatchedPartition {
     async fn begin(
         &mut self,
         router: &Arc<Router>,
+        shared_reads: &SharedReads,
         layout_changes: &ChangeListener,
         prunes: bool,
         bytes_max: usize,
@@ -155,8 +157,9 @@ impl WatchedPartition {
             rest.pass(upto.as_str());
         }
         let began = router.shards().time().now().earliest;
-        let mut changes = ChangePages::new(router, &self.partition, rest, seen).await?;
-        changes.read_ahead(bytes_max).await;
+        let changes = shared_reads
+            .begin(router, &self.partition, rest, seen, bytes_max)
+            .await?;
 
         let is_continued = unfinished.is_some();
         self.reading = Some(Box::new(Reading {
@@ -206,6 +209,7 @@ impl PartitionsFeed {
     /// each new layout.
     pub fn new(
         router: Arc<Router>,
+        shared_reads: SharedReads,
         layout_changes: ChangeListener,
         partitions: impl IntoIterator<Item = (Partition, PartitionPosition)>,
         options: ListOptions,
@@ -236,6 +240,7 @@ impl PartitionsFeed {
             stamps,
             renews_at: next_renewal(&router),
             router,
+            shared_reads,
             layout_changes,
             partitions,
             options,
@@ -253,8 +258,15 @@ impl PartitionsFeed {
         let bytes_max = PAGE_BYTES_MAX / due.len().max(1);
         let unread = due.into_iter().filter(|watched| watched.reading.is_none());
         let prunes = self.options.prunes;
-        let reads = unread
-            .map(|watched| watched.begin(&self.router, &self.layout_changes, prunes, bytes_max));
+        let reads = unread.map(|watched| {
+            watched.begin(
+                &self.router,
+                &self.shared_reads,
+                &self.layout_changes,
+                prunes,
+                bytes_max,
+            )
+        });
         // Return only the first partition's error. A later partition is read again when its turn
         // comes.
         join_all(reads).await.into_iter().next().unwrap_or(Ok(()))

@@ -3,10 +3,12 @@
 
 mod core;
 mod marker;
+mod shared;
 mod stamped;
 #[cfg(test)]
 mod tests;
 
+pub use shared::SharedReads;
 pub use stamped::{RangeChange, RangeChanges};
 
 use self::core::{ChangedPage, ChangesRead, Effect, Event, ItemsRead, PollQuorums, ReplicaRepair};
@@ -84,6 +86,7 @@ impl PollDecision {
 
 /// A paged read of the changes in a range. It holds no `Layout` between pages, and adapts to layout
 /// changes.
+#[derive(Clone)]
 pub(crate) struct ChangePages {
     router: Arc<Router>,
     partition: Partition,
@@ -96,6 +99,7 @@ pub(crate) struct ChangePages {
     ahead: Option<Box<Result<ChangedPage, ReadError>>>,
 }
 
+#[derive(Clone)]
 enum State {
     /// The fast path while this node is the only replica. If the shard gains replicas, a quorum
     /// read continues with the unread range `rest` and the marker `seen`.

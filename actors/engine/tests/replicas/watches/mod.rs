@@ -5,6 +5,7 @@
 mod faults;
 mod oracle;
 mod returning;
+mod sharing;
 mod skipped;
 pub(crate) mod subscriber;
 

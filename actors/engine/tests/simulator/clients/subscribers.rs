@@ -8,6 +8,7 @@ use crate::limits::is_lowered;
 use crate::oracle::{Key, Moment};
 use crate::plan::Condition;
 use crate::run::{Promise, Run};
+use futures_util::future::join;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -41,6 +42,8 @@ pub(super) struct Devices {
     of_tags: Mutex<Device<TagPosition>>,
     of_list: Mutex<Device<PartitionPositions>>,
     pruning: Mutex<Device<PartitionPositions>>,
+    /// Two devices that connect to the same node together, so that their watches share reads.
+    twins: Mutex<[Device<PartitionPositions>; 2]>,
 }
 
 #[derive(Default)]
@@ -70,6 +73,16 @@ pub(super) async fn watch(client: &Client) -> Served {
     {
         let open = |position| TagFeed::new(client, position);
         return device.connect(run, "the tags", open).await;
+    }
+    if run.draw(3) == 0
+        && let Ok(mut twins) = devices.twins.try_lock()
+    {
+        let [first, second] = &mut *twins;
+        let open = |positions| list_feed(client, &positions, false);
+        let first = first.connect(run, "a list, as the first twin", open);
+        let second = second.connect(run, "a list, as the second twin", open);
+        let (first, second) = join(first, second).await;
+        return first.and(second);
     }
 
     let (name, device, prunes) = run.pick(&[
