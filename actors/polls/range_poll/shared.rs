@@ -22,6 +22,7 @@ use troupe_base::lock;
 use troupe_causality::SeenMarker;
 use troupe_quorum::ReadError;
 use troupe_quorum::router::Router;
+use troupe_shard::PollError;
 use troupe_store::range::KeyRange;
 
 /// The reads that this node's watches can still join. Clones share their state.
@@ -67,7 +68,7 @@ impl SharedReads {
         router: &Arc<Router>,
         partition: &Partition,
         rest: KeyRange,
-        mut seen: SeenMarker,
+        seen: SeenMarker,
         bytes_max: usize,
     ) -> Result<ChangePages, ReadError> {
         let is_ordinary =
@@ -85,10 +86,11 @@ impl SharedReads {
         };
 
         let mut followers = Vec::new();
+        let mut shared = None;
         match role {
             Role::Leader(open) => {
                 let group = open.close_when_complete().await;
-                seen = seen.issued_at(group.issued);
+                shared = Some(seen.clone().issued_at(group.issued));
                 followers = group.followers;
             }
             Role::Follower(pages, deadline) => {
@@ -99,7 +101,15 @@ impl SharedReads {
             Role::Alone => {}
         }
 
-        let mut pages = ChangePages::new(router, partition, rest, seen).await?;
+        let marker = shared.unwrap_or_else(|| seen.clone());
+        let mut pages = match ChangePages::new(router, partition, rest.clone(), marker).await {
+            // The expired marker may be a follower's, so each watch tries its own.
+            Err(ReadError::Poll(PollError::MarkerExpired)) if !followers.is_empty() => {
+                followers.clear();
+                ChangePages::new(router, partition, rest, seen).await?
+            }
+            pages => pages?,
+        };
         pages.read_ahead(bytes_max).await;
 
         let pages = Arc::new(pages);
