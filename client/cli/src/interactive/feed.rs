@@ -31,7 +31,8 @@ pub(super) struct FeedOptions {
     #[arg(long, value_name = "FILE")]
     #[arg(conflicts_with_all = ["prefix", "start", "end", "since", "markers"])]
     pub(super) feed: Option<PathBuf>,
-    /// Leave out the partitions whose keys contain this text. May be given several times
+    /// Leave out the partitions whose keys contain this text. May be given several times. If an
+    /// earlier run included such a partition, its items are reported as deleted
     #[arg(long, value_name = "TEXT", requires = "feed")]
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     exclude: Vec<String>,

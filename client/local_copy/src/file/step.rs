@@ -211,14 +211,16 @@ impl PartitionStep<'_, '_> {
         self.put(&new)?;
         self.state.tag = None;
 
-        let looks_different = new.local != old.local || new.expires != old.expires;
+        let looks_different = new.local != old.local
+            || new.expires != old.expires
+            || new.expiries_of(&new.local) != old.expiries_of(&old.local);
         if looks_different || new.is_unsent() != old.is_unsent() {
             self.file
                 .outcome
                 .changed
                 .insert(self.rows.item_key(&new.key));
         }
-        if looks_different || new.expiries_of(&new.local) != old.expiries_of(&old.local) {
+        if looks_different {
             self.log_change(&new.key)?;
         }
         if size_of(&new.base) < size_of(&old.base) {
