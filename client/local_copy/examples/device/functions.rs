@@ -138,6 +138,9 @@ pub(crate) fn include(suffixes: &Value) -> Option<Include> {
     suffixes.as_array()?;
     let suffixes = suffixes.clone();
     Some(Arc::new(move |key| {
+        if key.ends_with("undecidable") {
+            return Err("this `include` fails".into());
+        }
         Ok(list(&suffixes)
             .iter()
             .any(|suffix| key.ends_with(text(suffix))))
