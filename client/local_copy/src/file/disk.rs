@@ -520,7 +520,7 @@ fn prepare(
 /// Creates the tables and the header, and moves the content of an old file into them. Only a new file has `options`.
 fn create(
     database: &Database,
-    path: &Path,
+    #[cfg_attr(not(unix), expect(unused_variables))] path: &Path,
     scope: &Scope,
     options: Option<&Options>,
     random: &mut StdRng,
