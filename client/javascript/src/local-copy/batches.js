@@ -58,7 +58,7 @@ export async function confirm(step, batch, stamp) {
   const records = await step.records(keysOf(writes))
 
   for (const [at, record] of records.entries()) {
-    noteReplacement(step, record)
+    noteReplacement(step, record, record.local)
     const confirmed = record.confirmed(writes[at])
     step.store(record, isInFlight ? confirmed.with({ isSent: false }) : confirmed)
     if (!record.isWaiting) step.forgetRefusal(record.key)

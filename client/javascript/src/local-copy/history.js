@@ -22,7 +22,6 @@ import { ABSENT, without } from './record.js'
  *
  * @typedef {object} StoredRecord The fields of a `Record` that this module reads.
  * @property {string} key
- * @property {string[]} local
  * @property {string[]} base
  * @property {string[]} forgotten
  * @property {string[]} maybeSent
@@ -83,10 +82,11 @@ export async function loadReplaced(database, { recovery: { common }, replacement
  *
  * @param {Step} step
  * @param {StoredRecord} record
+ * @param {string[]} kept The values that the edit has not replaced.
  */
-export function noteReplacement(step, { key, local, base, forgotten, etag, firstVersion }) {
+export function noteReplacement(step, { key, base, forgotten, etag, firstVersion }, kept) {
   /** @type {string[]} */
-  const values = without([...base, ...forgotten], local)
+  const values = without([...base, ...forgotten], kept)
   if (!values.length) return
 
   const { state } = step

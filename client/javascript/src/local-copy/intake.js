@@ -279,6 +279,11 @@ export class Intake {
     const record = known.received(item, mayMerge ? merge : undefined, loss)
     if (merges.missing.has(old.key)) return
 
+    // An edit that another copy of the database has sent is this device's own edit too.
+    if (!same(known.base, old.base)) {
+      history.noteReplacement(step, old, [...known.base, ...record.base])
+    }
+
     const isRelisted = history.awaitsListing(step.state, old)
     step.store(old, record, { isRelisted })
     contended.delete(old.key)

@@ -103,7 +103,7 @@ impl PartitionStep<'_, '_> {
         let writes = self.remove_batch(batch)?;
         for write in &writes {
             let record = self.record(&write.key)?;
-            self.note_replacement(&record)?;
+            self.note_replacement(&record, &record.local)?;
             let mut confirmed = record.confirmed(write);
             confirmed.is_sent &= !is_in_flight;
             if !self.store(&record, confirmed, Cause::Other)?.is_held_back() {

@@ -16,7 +16,7 @@ use super::state::{NO_VERSION, PartitionState, Recovery};
 use super::step::PartitionStep;
 use crate::rules::position::Position;
 use crate::rules::record::{Record, RemoteItem};
-use crate::rules::value::{Values, without};
+use crate::rules::value::{Value, Values, without};
 use crate::{Result, limits};
 
 pub(crate) struct Checkpoint {
@@ -124,12 +124,10 @@ impl Rows<'_> {
 }
 
 impl PartitionStep<'_, '_> {
-    /// Remembers the server's values that the edit in `record` replaces. Call this before its base changes.
-    pub(super) fn note_replacement(&mut self, record: &Record) -> Result<()> {
-        let values = without(
-            &[&record.base[..], &record.forgotten].concat(),
-            &record.local,
-        );
+    /// Remembers that the edit in `record` replaces the server's values, except for `kept`. Call this before its base
+    /// changes.
+    pub(crate) fn note_replacement(&mut self, record: &Record, kept: &[Value]) -> Result<()> {
+        let values = without(&[&record.base[..], &record.forgotten].concat(), kept);
         if values.is_empty() {
             return Ok(());
         }

@@ -741,7 +741,7 @@ impl<'a> Receiver<'a> {
     ) -> Result<Vec<Arrival>> {
         for (arrival, new) in merged {
             if step.record(&new.key)? == arrival.old {
-                store(step, &arrival.old, new)?;
+                store(step, &arrival, new)?;
             } else {
                 items.insert(new.key, arrival.item);
             }
@@ -756,7 +756,7 @@ impl<'a> Receiver<'a> {
             }
             let arrival = self.arrival(&step.state, old, item);
             match arrival.without_conflict(self.term.copy.options.merge.is_some()) {
-                Some(new) => store(step, &arrival.old, new)?,
+                Some(new) => store(step, &arrival, new)?,
                 None => conflicts.push(arrival),
             }
         }
@@ -857,7 +857,15 @@ impl<'a> Receiver<'a> {
 }
 
 /// Stores a received record, and counts it for the progress of a listing.
-fn store(step: &mut PartitionStep<'_, '_>, old: &Record, new: Record) -> Result<()> {
+fn store(step: &mut PartitionStep<'_, '_>, arrival: &Arrival, new: Record) -> Result<()> {
+    let old = &arrival.old;
+    // An edit that another copy of the file has sent is this device's own edit too.
+    if let Some(known) = &arrival.known
+        && known.base != old.base
+    {
+        step.note_replacement(old, &[&known.base[..], &new.base].concat())?;
+    }
+
     let is_relisted = step.state.awaits_listing(old);
     let new = step.store(
         old,

@@ -420,3 +420,28 @@ def a_replaced_value_goes_again_although_another_device_has_returned_first(user:
         assert come_back(editor) == user.items() == {"note": ["new"]}
         for device in (editor, other):
             device.link.set_up(False)
+
+
+@for_each_kind
+def a_device_keeps_an_edit_that_a_copy_of_its_file_has_sent_through_a_loss(user: User, kind) -> None:
+    for save, go_back in losses(user):
+        user.partition.delete_range(all=True)
+        user.partition.set_many({"deleted": "old", "edited": "old", "count": "100"})
+        old = kind()
+        old.sync()
+        save()
+        go_offline(old)
+        old.call("set", {"deleted": None, "edited": "new"})
+        old.call("count")
+        new = old.copy_to(kind())
+        come_back(old)
+        old.end()
+
+        # The receipt shows that the old device has sent these edits, so the new one sends only its own.
+        new.call("count", 10)
+        come_back(new)
+        go_offline(new)
+
+        go_back()
+        assert come_back(new) == user.items() == {"count": ["111"], "edited": ["new"]}
+        new.end()
