@@ -13,7 +13,7 @@ import { STEP_MAX } from './limits.js'
 import { Merges } from './merges.js'
 import { keyIdIn } from './plaintext.js'
 import { advance, newPosition, see } from './position.js'
-import { accountFor, receiptOf } from './receipt.js'
+import { accountFor, receiptOf, showsSent } from './receipt.js'
 import { RECEIPTS } from '../receipts.js'
 import { ABSENT, etagOf, remoteItemOf, same, withSent } from './record.js'
 import { isPending } from './state.js'
@@ -280,8 +280,8 @@ export class Intake {
     if (merges.missing.has(old.key)) return
 
     // An edit that another copy of the database has sent is this device's own edit too.
-    if (!same(known.base, old.base)) {
-      history.noteReplacement(step, old, [...known.base, ...record.base])
+    if (predecessor && (showsSent(predecessor, old) || !same(known.base, old.base))) {
+      history.noteReplacement(step, old, [...old.local, ...record.base])
     }
 
     const isRelisted = history.awaitsListing(step.state, old)

@@ -114,7 +114,7 @@ export function accountFor(receipt, stored, item, lastEdit) {
   )
   if (isInherited && isOverwritten) return doubted
 
-  const mayBeLeft = left.length >= RECEIPT_MAX.left && record.since > left.at(-1)
+  const mayBeLeft = mayOmit(receipt, record)
   const edits = record.edits.filter((edit) => mayCover(instances, edit, lastEdit))
   for (const edit of edits.reverse()) {
     const values = edit.values ?? record.local
@@ -125,6 +125,20 @@ export function accountFor(receipt, stored, item, lastEdit) {
     if (instances.has(edit.instance)) break
   }
   return edits.length || isInherited ? doubted : record
+}
+
+/**
+ * Returns whether the other database's `receipt` shows that it has sent an edit that it shared with
+ * `record`, even if a later edit has overwritten that edit's values.
+ */
+export function showsSent(receipt, record) {
+  const mayBeLeft = receipt.left.includes(record.since) || mayOmit(receipt, record)
+  return receipt.number > 0 && record.isInherited && !record.isRecovering && !mayBeLeft
+}
+
+/** Returns whether the receipt's list of unsent items is full, and ends before `record`. */
+function mayOmit({ left }, record) {
+  return left.length >= RECEIPT_MAX.left && record.since > left.at(-1)
 }
 
 function mayCover(instances, { instance, number }, lastEdit) {

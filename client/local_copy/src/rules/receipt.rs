@@ -148,8 +148,7 @@ impl Receipt {
             return doubted_if(true, record);
         }
 
-        let may_be_left =
-            self.left.len() >= limits::RECEIPT_LEFT_MAX && Some(&record.since) > self.left.last();
+        let may_be_left = self.may_omit(&record);
         let mut edits = record.edits.clone();
         edits.retain(|edit| self.may_cover(edit, last_edit));
         for edit in edits.iter().rev() {
@@ -165,6 +164,18 @@ impl Receipt {
             }
         }
         doubted_if(is_inherited || !edits.is_empty(), record)
+    }
+
+    /// Returns whether the other file has sent an edit that it shared with `record`, even if a later edit has overwritten
+    /// that edit's values.
+    pub(crate) fn shows_sent(&self, record: &Record) -> bool {
+        let may_be_left = self.left.contains(&record.since) || self.may_omit(record);
+        self.number > 0 && record.is_inherited && !record.is_recovering() && !may_be_left
+    }
+
+    /// Returns whether the list of unsent items is full, and ends before `record`.
+    fn may_omit(&self, record: &Record) -> bool {
+        self.left.len() >= limits::RECEIPT_LEFT_MAX && Some(&record.since) > self.left.last()
     }
 
     fn may_cover(&self, edit: &Edit, last_edit: u64) -> bool {

@@ -860,10 +860,10 @@ impl<'a> Receiver<'a> {
 fn store(step: &mut PartitionStep<'_, '_>, arrival: &Arrival, new: Record) -> Result<()> {
     let old = &arrival.old;
     // An edit that another copy of the file has sent is this device's own edit too.
-    if let Some(known) = &arrival.known
-        && known.base != old.base
+    if let (Some(known), Some(predecessor)) = (&arrival.known, &step.state.predecessor)
+        && (predecessor.shows_sent(old) || known.base != old.base)
     {
-        step.note_replacement(old, &[&known.base[..], &new.base].concat())?;
+        step.note_replacement(old, &[&old.local[..], &new.base].concat())?;
     }
 
     let is_relisted = step.state.awaits_listing(old);

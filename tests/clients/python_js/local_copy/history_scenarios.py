@@ -445,3 +445,29 @@ def a_device_keeps_an_edit_that_a_copy_of_its_file_has_sent_through_a_loss(user:
         go_back()
         assert come_back(new) == user.items() == {"count": ["111"], "edited": ["new"]}
         new.end()
+
+
+@for_each_kind
+def a_value_stays_replaced_through_a_loss_although_a_later_edit_was_held_back(user: User, kind) -> None:
+    for save, go_back in losses(user):
+        user.partition.set("count", "100")
+        old = kind()
+        old.sync()
+        save()
+        old.link.set_up(False)
+        old.call("count")
+        new = old.copy_to(kind())
+        come_back(new)
+        new.end()
+
+        # The receipt shows that the first edit was sent, but the second has overwritten its value.
+        old.call("count", 10)
+        old.link.set_up(True)
+        assert old.call("sync", WAIT_SECONDS_MAX) == "Unsent"
+        old.call("revert", "count")
+        old.sync()
+        go_offline(old)
+
+        go_back()
+        assert come_back(old) == user.items() == {"count": ["101"]}
+        old.end()
