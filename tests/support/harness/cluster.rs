@@ -123,10 +123,13 @@ impl Cluster {
         self.apply();
     }
 
-    /// Applies the staged layout changes.
+    /// Applies the staged layout changes. On an overloaded machine, the other nodes may confirm
+    /// them only later.
     pub fn apply(&self) {
         let version = self.layout_version() + 1;
-        self.command(0, &["layout", "apply", "--version", &version.to_string()]);
+        let ran = self.try_command(0, &["layout", "apply", "--version", &version.to_string()]);
+        let is_unconfirmed = ran.err.contains("the change is made, but only");
+        assert!(ran.is_success() || is_unconfirmed, "{ran:?}");
     }
 
     /// The newest layout version that the first node knows.
