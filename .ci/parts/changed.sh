@@ -79,7 +79,7 @@ run_changed() {
     local file part chosen parts= left_out=
     find_changed_files
     chosen=$(for file in "${changed_files[@]}"; do parts_for "$file"; done | xargs)
-    for part in $(printf '%s\n' ${ci[*]:1} $ci_idle licences | grep -vxF '|'); do
+    for part in $(printf '%s\n' ${ci[*]:1} $ci_idle licences slow_tests simulator_sample | grep -vxF '|'); do
         if [[ " $chosen " == *" $part "* ]]; then
             parts+=" $part"
         else

@@ -29,7 +29,7 @@ fn a_map_that_the_system_refuses_is_named_by_its_setting() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_map_that_fits_only_once_leaves_room_for_copies_that_grow() {
     let node = Node::dev_under(
         Home::new(),

@@ -282,7 +282,7 @@ fn the_console_records_signing_in_changes_and_access_to_items() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_forwarded_call_has_a_line_at_both_nodes() {
     let cluster = Cluster::start(3);
     cluster.wait_until_all_are_linked();

@@ -208,7 +208,7 @@ fn a_client_that_reads_no_responses_is_paused_and_resumes_where_it_stopped() {
 /// Regression: each of these connections cost up to 2.5 MB, because every buffered request was
 /// parsed and queued.
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn requests_behind_one_that_waits_are_kept_as_they_came() {
     const CONNECTIONS: u32 = 200;
     let node = Node::dev();
@@ -276,7 +276,7 @@ fn a_head_may_have_32_kib_and_not_a_byte_more_on_either_port() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn polls_after_long_heads_and_bodies_hold_no_more_than_documented() {
     const POLLS: u64 = 200;
     let node = Node::dev();

@@ -38,7 +38,7 @@ fn open_polls(node: &Node, client: &Client, count: usize) -> Vec<Connection> {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_thousand_polls_whose_clients_hang_up_are_gone_within_five_seconds_with_their_memory() {
     let count = rounds("DROPPED_POLLS", 1000);
     let node = Node::fresh(&[]);
@@ -67,7 +67,7 @@ fn a_thousand_polls_whose_clients_hang_up_are_gone_within_five_seconds_with_thei
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_poll_that_is_answered_is_counted_no_more() {
     let node = Node::fresh(&[]);
     let client = node.client();

@@ -69,7 +69,7 @@ fn write_share(client: &Client, pk: &str, w: usize, writes: usize) {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn every_final_state_is_delivered_whatever_part_of_the_range_is_followed() {
     let node = shared_node();
     let client = node.client();

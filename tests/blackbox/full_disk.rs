@@ -90,7 +90,7 @@ fn check_a_full_store(node: Node, start_again: impl Fn(Home) -> Node) {
 /// Regression: each such tombstone adds a row but did not count as growth, so they used up the
 /// reserve for deletions.
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn tombstones_for_missing_keys_do_not_use_the_reserve_for_deletions() {
     let environment = [("TROUPE_LMDB_MAP_SIZE", "8MiB")];
     let node = Node::dev_in(Home::new(), &environment);
@@ -168,7 +168,7 @@ fn on_a_full_store_a_key_can_be_revoked() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_full_map_refuses_writes_and_nothing_else() {
     let environment = [("TROUPE_LMDB_MAP_SIZE", "8MiB")];
     check_a_full_store(Node::dev_in(Home::new(), &environment), |home| {

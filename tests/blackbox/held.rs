@@ -87,7 +87,7 @@ fn get_octets(client: &Client, sk: &str) -> Request {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn unread_responses_stay_within_their_budget_and_others_are_served() {
     let node = node_of_large_values();
     let client = node.client().once();
@@ -119,7 +119,7 @@ fn unread_responses_stay_within_their_budget_and_others_are_served() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_batch_of_queries_is_counted_until_its_answer_is_taken() {
     let node = Node::fresh(&[]);
     let client = node.client().once();
@@ -154,7 +154,7 @@ fn a_batch_of_queries_is_counted_until_its_answer_is_taken() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn one_key_cannot_use_up_what_others_need_to_send() {
     let node = Node::fresh(&[]);
     let client = node.client().once();
@@ -185,7 +185,7 @@ fn one_key_cannot_use_up_what_others_need_to_send() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_poll_that_waits_holds_nothing_of_its_body() {
     let node = Node::fresh(&[]);
     let client = node.client().once();
@@ -222,7 +222,7 @@ fn a_poll_that_waits_holds_nothing_of_its_body() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_value_that_wakes_hundreds_of_polls_is_held_for_a_few_at_a_time() {
     const POLLS: u32 = 150;
     const VALUE_BYTES: usize = 4 * MIB;

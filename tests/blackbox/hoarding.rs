@@ -77,7 +77,7 @@ fn unread_answers_of_many_users_make_room_for_each_new_connection() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn unread_listings_leave_other_users_the_memory_to_write() {
     let node = Node::fresh(&[]);
     let app = node.client().once();
@@ -180,7 +180,7 @@ fn a_stuck_answer_and_an_unfinished_body_end_with_their_credentials() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn an_answer_of_http2_that_is_taken_at_a_trickle_breaks_off() {
     let signed = Signed::new();
     let secure = Secure::start(&signed, "");

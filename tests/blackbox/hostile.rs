@@ -157,7 +157,7 @@ fn duplicate_headers_do_not_confuse_it() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn deep_and_huge_json_is_refused_and_its_memory_is_released() {
     check_memory_comes_back(|node| {
         let client = node.client();
@@ -208,7 +208,7 @@ fn deep_and_huge_json_is_refused_and_its_memory_is_released() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_body_over_the_limit_is_refused_before_it_is_read() {
     check_memory_comes_back(|node| {
         let client = node.client();
@@ -350,7 +350,7 @@ fn a_body_longer_than_it_says_is_another_request_and_a_bad_one() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn slow_clients_delay_no_others_and_are_disconnected() {
     let node = shared_node();
     let client = node.client().once();
@@ -397,7 +397,7 @@ fn slow_clients_delay_no_others_and_are_disconnected() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn ten_thousand_tokenless_writes_to_one_key_stay_bounded() {
     check_memory_comes_back(|node| {
         let pk = unique("siblings");
@@ -467,7 +467,7 @@ fn more_connections_than_descriptors_leave_a_node_that_serves_again() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn large_batches_one_after_the_other_do_not_add_up() {
     check_memory_comes_back(|node| {
         let client = node.client();

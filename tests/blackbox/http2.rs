@@ -216,7 +216,7 @@ async fn a_node_that_stops_answers_what_waits_and_lets_its_clients_go() {
 }
 
 #[tokio::test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 async fn unread_responses_hold_no_more_than_their_budget() {
     let signed = Signed::new();
     let secure = Secure::start(&signed, "");

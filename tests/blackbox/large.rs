@@ -102,7 +102,7 @@ fn growth_with_clients_that_do_not_read(node: &Node, queries: &str) -> u64 {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_partition_of_50_000_items_comes_in_one_answer_in_order_and_goes_in_one_request() {
     let count = count();
     let sort_key = |i: usize| format!("{:08}", (i * 7919) % count);
@@ -169,7 +169,7 @@ fn a_partition_of_50_000_items_comes_in_one_answer_in_order_and_goes_in_one_requ
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_bucket_of_50_000_partitions_is_listed_in_one_answer_in_order() {
     let count = count();
     // Long keys, so that the listing is longer than the memory that it may take.

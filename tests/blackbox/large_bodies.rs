@@ -29,7 +29,7 @@ fn ticks(node: &Node) -> (u64, u64) {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn most_of_the_time_for_a_large_body_is_not_that_of_a_worker() {
     let node = Node::dev();
     let client = node.client();

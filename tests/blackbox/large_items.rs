@@ -77,7 +77,7 @@ fn a_configured_limit_of_an_item_is_obeyed_and_a_single_value_is_always_taken() 
 /// Regression: the item was loaded once for each mention in the batch, before any limit was
 /// checked: 10 GB.
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_small_batch_that_names_a_large_item_often_takes_little_memory() {
     let mut node = Node::fresh(&[]);
     let client = node.client();

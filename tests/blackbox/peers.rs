@@ -54,7 +54,7 @@ impl Member {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn three_nodes_find_each_other_and_again_after_each_was_killed() {
     let addrs = [(); 3].map(|()| free_address());
     let a = start(Home::new(), addrs[0], RPC_SECRET, &[]);
@@ -113,7 +113,7 @@ fn connecting_comes_to_an_end_and_what_fails_leaves_no_node_behind() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_thousand_unauthenticated_clients_cost_no_memory_and_keep_no_peer_out() {
     let a = start(Home::new(), free_address(), RPC_SECRET, &[]);
     let b_addr = free_address();

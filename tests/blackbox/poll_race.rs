@@ -83,7 +83,7 @@ fn in_parallel(count: usize, client: &Client, racer: impl Fn(Pair, String, usize
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_write_between_read_and_poll_always_wakes_the_poll() {
     let node = shared_node();
     in_parallel(
@@ -109,7 +109,7 @@ fn a_write_between_read_and_poll_always_wakes_the_poll() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_write_between_two_polls_of_a_range_always_wakes_the_second() {
     let node = shared_node();
     in_parallel(

@@ -526,7 +526,7 @@ fn the_idempotency_records_of_a_user_may_be_larger_than_its_small_quota() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn leases_go_on_beyond_the_allowance_for_tombstones_but_not_for_ever() {
     let node = small_node();
     set_quotas(&node, &json!({ "maxSize": 200_000 }));
@@ -536,7 +536,7 @@ fn leases_go_on_beyond_the_allowance_for_tombstones_but_not_for_ever() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn the_leases_of_a_user_leave_room_for_others() {
     for (is_of_key, of_user, most) in [(true, None, 1_500_000), (false, Some(100_000), 750_000)] {
         let node = small_node();

@@ -233,7 +233,7 @@ fn a_stream_follows_the_present_rate_of_its_key_and_loses_nothing() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_watch_does_not_fall_silent_during_a_debt() {
     let node = Node::dev();
     let tenants = Tenants::new(&node);

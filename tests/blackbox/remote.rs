@@ -128,7 +128,7 @@ fn deleting_a_key_first_names_a_way_to_disable_it_that_can_be_undone() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn commands_end_beside_a_frozen_node() {
     let node = Node::dev();
     let remote = Workstation::with_scope(&node, "*");

@@ -99,7 +99,7 @@ fn a_wait_for_a_compaction_fails_if_that_is_cancelled_or_paused() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_compaction_right_after_deletions_frees_their_space_and_keeps_the_rest() {
     let node = Node::dev();
     let client = node.client();

@@ -126,7 +126,7 @@ fn check_revocation(node: &Node, revocation: &Value, policy: &Value) {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_flood_of_sign_outs_blocks_no_revocation_lifts_none_and_signs_nobody_else_out() {
     const THREADS: usize = 32;
     let node = Node::dev();
@@ -267,7 +267,7 @@ fn a_subscriber_proves_a_rollback_in_place_and_users_are_signed_out_once() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_key_without_room_for_revocations_is_told_what_helps() {
     let node = Node::dev();
     let key = &node.credentials.key_id;

@@ -75,7 +75,7 @@ async fn write_burst(bucket: &Bucket, stopping: SocketAddr, round: usize) -> Vec
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 async fn a_rolling_restart_fails_no_call_and_repeats_no_write() {
     let addrs = [free_address(), free_address()];
     let mut nodes: Vec<_> = addrs.iter().map(|&addr| start(Home::new(), addr)).collect();

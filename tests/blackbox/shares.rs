@@ -194,7 +194,7 @@ fn probes_are_answered_before_their_bodies_and_beside_a_flood() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_probe_that_has_just_connected_outlasts_withheld_bodies_from_its_own_address() {
     let node = Node::dev();
     let addr = node.admin_addr();
@@ -227,7 +227,7 @@ fn refusals_and_probes_of_http2_wait_for_no_body_and_no_window() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn streams_without_bodies_or_windows_lock_nobody_out() {
     let signed = Signed::new();
     let secure = Secure::start(&signed, &format!("[troupe]\nconnections_max = {PLACES}\n"));

@@ -22,7 +22,7 @@ const CALLS: [&str; 15] = [
 ];
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_cluster_answers_every_call_as_one_node_does() {
     const CLUSTER: &str = "TROUPE_TEST_CLUSTER";
     if std::env::var_os(CLUSTER).is_some() {

@@ -147,7 +147,7 @@ fn an_unknown_key_is_refused_before_its_body_is_awaited() {
 
 /// Three bodies of 63 MiB, all but their last byte, from someone who knows a key id and no secret.
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn unverified_bodies_leave_capacity_for_verified_ones() {
     const BODY_BYTES: usize = 63 << 20;
     let node = Node::fresh(&[]);

@@ -284,7 +284,7 @@ fn delay_all(network: &MemoryNetwork) {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn idle_replicas_compare_all_shards_with_one_hash_and_still_find_a_lost_write_in_one_interval() {
     with_paused_time(async {
         let (nodes, network, _) = three_sites().await;
@@ -311,7 +311,7 @@ fn idle_replicas_compare_all_shards_with_one_hash_and_still_find_a_lost_write_in
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn no_state_is_sent_to_a_peer_for_which_writes_queue_up() {
     with_paused_time(async {
         let (nodes, network, _) = three_sites().await;
@@ -336,7 +336,7 @@ fn no_state_is_sent_to_a_peer_for_which_writes_queue_up() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_node_that_was_away_receives_what_it_missed_once() {
     const VALUE_BYTES: usize = 16 << 10;
     with_paused_time(async {

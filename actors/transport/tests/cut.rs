@@ -296,7 +296,7 @@ async fn on_a_thin_link_long_requests_outlast_their_deadlines_and_a_small_one_pa
 
 /// Regression: the link returned after each large request, and was trusted with the next one.
 #[tokio::test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 async fn a_link_that_loses_large_packets_stays_on_probation_and_carries_small_requests() {
     let timeouts = LinkTimeouts {
         ping: Duration::from_secs(1),

@@ -78,7 +78,7 @@ async fn check_refused(world: &World, name: Name, genuine: &Items) {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 async fn an_object_that_is_moved_cut_extended_relabelled_or_inflated_is_not_authentic() {
     let world = encrypted().await;
     let genuine = world.restored(None).await.unwrap();

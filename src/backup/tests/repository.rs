@@ -367,7 +367,7 @@ pub(super) async fn ship_changes(world: &World, count: usize) {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 async fn no_object_that_somebody_else_has_written_is_accepted() {
     let mut world = filled(3);
     world.use_keys(Some(private_keys(IDENTITY)), Some(recipient()));

@@ -112,7 +112,7 @@ fn check_promises(rounds: usize, end: impl Fn(Node) -> Home) {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn nothing_acknowledged_is_lost_and_no_dot_is_minted_twice() {
     check_promises(rounds("KILLS", 50), |node| {
         let home = node.kill();
@@ -125,7 +125,7 @@ fn nothing_acknowledged_is_lost_and_no_dot_is_minted_twice() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_node_that_is_asked_to_end_under_load_keeps_every_promise_too() {
     check_promises(rounds("STOPS", 10), Node::stop);
 }

@@ -268,7 +268,7 @@ impl Player {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn random_calls_see_what_the_contract_says() {
     let node = shared_node();
     let first: u64 = std::env::var("TROUPE_TEST_SEED").map_or(0, |seed| seed.parse().unwrap());

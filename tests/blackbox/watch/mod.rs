@@ -193,7 +193,7 @@ fn streams_count_against_the_share_of_their_key_that_is_for_polls() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn nothing_is_queued_for_a_client_that_does_not_read() {
     const WRITES: usize = 100;
     let node = Node::dev();

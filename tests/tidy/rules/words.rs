@@ -28,8 +28,9 @@ pub(crate) fn rule(source: &Source) -> Vec<String> {
 }
 
 /// The `#[ignore]` attributes of tests that `cargo test` skips, and that CI or long CI runs.
-const TIERS: [&str; 3] = [
+const TIERS: [&str; 4] = [
     "#[ignore = \"slow: run `.ci/run`\"]",
+    "#[ignore = \"slow: run `.ci/run slow_tests`\"]",
     "#[ignore = \"long: run `.ci/run simulator`\"]",
     "#[ignore = \"long: run `.ci/run simulator_sample`\"]",
 ];

@@ -13,7 +13,7 @@ use troupe_shard::Condition;
 const INTERVAL: Duration = Duration::from_millis(ANTI_ENTROPY_INTERVAL_MS);
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn the_others_collect_the_tombstones_of_transactions_and_the_absent_node_brings_nothing_back() {
     with_paused_time(async {
         let cluster = Cluster::start_with_collection(ANTI_ENTROPY_INTERVAL_MS).await;

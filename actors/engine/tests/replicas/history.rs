@@ -259,7 +259,7 @@ fn an_accepted_loss_of_rows_takes_their_shards_out_of_the_history() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn one_of_two_copies_adopts_no_history_from_a_comparison_during_which_either_gave_up_rows() {
     const INTERVAL: Duration = Duration::from_millis(ANTI_ENTROPY_INTERVAL_MS);
     for restless in [0, 1] {

@@ -100,7 +100,7 @@ fn a_client_that_keeps_polling_never_loses_its_marker() {
 /// The replica that was away has no pair in the marker, whose other pairs are as old as the last
 /// write.
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_marker_that_was_renewed_without_a_replica_is_accepted_there() {
     let result = simulate_with_limits(3, limits(), async |cluster| {
         cluster
@@ -117,7 +117,7 @@ fn a_marker_that_was_renewed_without_a_replica_is_accepted_there() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_watch_that_stayed_connected_resumes_without_a_reset() {
     let resets = beside_a_collection(async |cluster, end| {
         let mut markers = PartitionPositions::new();

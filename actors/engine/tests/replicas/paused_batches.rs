@@ -143,7 +143,7 @@ fn stored_after_a_death(is_leader: bool, after_ms: u64) -> (bool, bool) {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn the_transaction_of_a_dead_node_is_stored_before_the_next_pause_succeeds() {
     for (is_leader, after_ms) in [(true, 10), (true, 150), (false, 10), (false, 150)] {
         assert_eq!(

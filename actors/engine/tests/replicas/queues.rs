@@ -319,7 +319,7 @@ fn one_sick_node_or_link_leaves_no_outcome_unknown_and_loses_no_job() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn nothing_is_proposed_for_a_client_that_has_gone() {
     let is_written = |through_gateway: bool| {
         simulate(3, async move |cluster| {

@@ -85,7 +85,7 @@ async fn refuse_the_repair(cluster: &Cluster, at: usize) {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_write_quorum_holds_what_a_range_read_returns() {
     for (copies, write_quorum) in [(2, 2), (3, 2), (4, 3), (5, 3)] {
         with_paused_time(async {
@@ -113,7 +113,7 @@ fn a_write_quorum_holds_what_a_range_read_returns() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn the_next_layout_version_holds_what_a_range_read_returns() {
     with_paused_time(async {
         // The first three nodes hand everything over to the last three.

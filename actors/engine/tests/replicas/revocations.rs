@@ -178,7 +178,7 @@ fn an_accepted_loss_of_data_revokes_all_credentials_also_without_a_majority() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn no_node_admits_a_user_a_minute_after_the_revocation() {
     for seed in 0..seeds(6) {
         assert_eq!(simulate(seed), Ok(()), "seed {seed}");

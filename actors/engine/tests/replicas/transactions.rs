@@ -412,7 +412,7 @@ fn a_deleting_take_leaves_jobs_alone_unless_it_asks_for_them() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_take_sees_all_of_a_transaction_that_is_decided_while_it_reads_or_waits() {
     let sees_half = |replicas| {
         simulate(replicas, async |cluster| {

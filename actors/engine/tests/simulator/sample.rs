@@ -1,4 +1,4 @@
-//! The sample of seeds that CI runs. It needs an optimised build.
+//! The sample of seeds that `.ci/run simulator_sample` runs. It needs an optimised build.
 //!
 //! Any change to the engine changes how each seed runs. So the sample does not rely on lucky seeds:
 //! each line names the clients and the faults to combine, and the seeds choose the rest.

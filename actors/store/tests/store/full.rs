@@ -90,7 +90,7 @@ fn open(dir: &Path, options: &LmdbOptions) -> NodeStore {
 /// Regression: such a tombstone adds a row but did not count as growth, so tombstones used up the
 /// reserve.
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn tombstones_for_unwritten_keys_fill_the_map_but_not_the_reserve() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(
@@ -131,7 +131,7 @@ fn a_deletion_may_use_the_reserve_only_if_its_item_exists() {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_full_map_refuses_what_grows_and_takes_deletions() {
     let dir = tempfile::tempdir().unwrap();
     let options = LmdbOptions {

@@ -1147,7 +1147,7 @@ async fn the_watch_of_a_quiet_partition_gets_a_new_id_after_15_minutes() {
 }
 
 #[actix_rt::test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 async fn the_id_of_a_buckets_watch_resumes_for_15_minutes_and_not_after_30() {
     tokio::time::pause();
     let scene = Scene::with_items(1).await;

@@ -439,7 +439,7 @@ fn is_whole_at_every_ready(seed: u64) -> bool {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "slow: run `.ci/run slow_tests`"]
 fn a_device_that_is_cut_off_at_random_is_whole_at_every_ready() {
     for seed in 0..troupe_test_fakes::effort::seeds(8) {
         assert!(is_whole_at_every_ready(seed), "seed {seed}");
