@@ -128,15 +128,18 @@ export class Step {
     const sending = isUnsent
       ? { since: old.since || ++this.state.lastEdit, group, movedFrom }
       : SETTLED
-    const { indexEntries, queued } = hasNewValues ? this.#derivedFrom(record) : old
+    const hasNewExpiry = () =>
+      record.expires !== old.expires ||
+      record.local.some((value) => record.expiryOf(value) !== old.expiryOf(value))
+    const looksDifferent = hasNewValues || hasNewExpiry()
+    const { indexEntries, queued } = looksDifferent ? this.#derivedFrom(record) : old
     const bookkeeping = { changedAt, writtenBy, version, firstVersion, move, indexEntries, queued }
     record = record.with({ ...sending, ...bookkeeping })
     this.state.unsent += isUnsent - old.isUnsent
     this.commit.state.unsent += isUnsent - old.isUnsent
     this.state.size += Math.sign(record.local.length) - Math.sign(old.local.length)
 
-    const hasNewDetails = record.expires !== old.expires || isUnsent !== old.isUnsent
-    if (hasNewValues || hasNewDetails) this.changed.add(key)
+    if (looksDifferent || isUnsent !== old.isUnsent) this.changed.add(key)
     // The rest of a group may have been rejected only because of the item that now leaves the group.
     const code = old.group && !isUnsent && this.state.refused.get(key)?.code
     if (code && code !== HELD_BACK.code) this.retry([code])

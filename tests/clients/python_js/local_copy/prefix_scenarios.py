@@ -1,6 +1,7 @@
 """Scenarios for a local copy of a prefix: which partitions it holds, and how it finds those that have changed."""
 
 import json
+import time
 
 from .catalogue import for_each_kind
 from .devices import Device
@@ -161,6 +162,19 @@ def a_partition_for_which_include_fails_is_held_and_followed(user: User, kind) -
     assert device.sync() == {album.key: {"1": ["cake"]}}
     album.set("1", "tea")
     await_everything(user, device)
+
+
+@for_each_kind
+def a_change_feed_delivers_an_item_whose_expiry_has_changed(user: User, kind) -> None:
+    album = user.album("2026")
+    album.set("1", "x", expires_at=int(time.time()) + 3600)
+    backend = kind()
+    backend.open_feed()
+    assert backend.call("feedRead", 100) == [[album.key, "1", ["x"]]]
+    backend.call("feedAck")
+
+    album.touch("1", expires_at=int(time.time()) + 7200)
+    assert backend.call("feedRead", 100) == [[album.key, "1", ["x"]]]
 
 
 @for_each_kind
