@@ -123,3 +123,30 @@ fn a_feed_queues_each_item_once_until_it_is_acknowledged_and_never_writes() {
     assert!(device.batch().is_none() && device.copy.status().live);
     assert!(Device::try_open(&path, device.copy.scope().clone(), Options::default()).is_err());
 }
+
+#[test]
+fn a_feed_is_woken_when_only_the_expiry_of_a_sibling_changes() {
+    let directory = tempdir().unwrap();
+    let options = Options {
+        is_feed: true,
+        ..Options::default()
+    };
+    let mut device = Device::open(&directory.path().join("feed"), "p", options);
+    let siblings = |expires: u64| {
+        let (name, mut data) = item("p", "a", None);
+        data["v"] = serde_json::json!(["YQ==", "Yg=="]);
+        data["expires"] = serde_json::json!([expires, null]);
+        (name, data)
+    };
+    device.deliver("p", &[reset("new"), siblings(4_000_000_000), ready()]);
+    device.told.clear();
+
+    device.deliver("p", &[siblings(4_100_000_000)]);
+    device.wait(1.0);
+    assert!(
+        device
+            .told
+            .iter()
+            .any(|effect| matches!(effect, Effect::Changed(_)))
+    );
+}

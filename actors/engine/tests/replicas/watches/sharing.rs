@@ -2,15 +2,18 @@
 
 use super::REPLICAS;
 use super::subscriber::list_feed;
-use crate::queues::simulate;
+use crate::queues::{simulate, simulate_with_limits};
 use futures_util::FutureExt;
 use futures_util::future::{join, join_all};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
+use troupe_base::clock::WallMs;
+use troupe_base::ids::WriterId;
 use troupe_base::limits::WATCH_SHARED_READ_MS_MAX;
-use troupe_causality::Context;
+use troupe_causality::{Context, SeenMarker};
 use troupe_in_memory_cluster::Cluster;
 use troupe_polls::feed::{Feed, FeedEvent, PartitionPositions, PartitionsFeed};
+use troupe_shard::ShardLimits;
 
 /// Longer than any message or commit in these tests takes.
 const SETTLING: Duration = Duration::from_millis(400);
@@ -19,25 +22,33 @@ const SETTLING: Duration = Duration::from_millis(400);
 struct Watch {
     feed: PartitionsFeed,
     keys: Vec<String>,
+    position: PartitionPositions,
+    resets: usize,
 }
 
 impl Watch {
     async fn open(cluster: &Cluster, at: usize) -> Watch {
-        let replicas = &cluster.nodes[at].replicas;
-        let mut watch = Watch {
-            feed: list_feed(replicas, &["pk"], &Vec::new(), false),
-            keys: Vec::new(),
-        };
+        let mut watch = Watch::resume(cluster, at, Vec::new());
         watch.follow().await;
         watch.keys.clear();
         watch
     }
 
+    fn resume(cluster: &Cluster, at: usize, position: PartitionPositions) -> Watch {
+        Watch {
+            feed: list_feed(&cluster.nodes[at].replicas, &["pk"], &position, false),
+            keys: Vec::new(),
+            position,
+            resets: 0,
+        }
+    }
+
     async fn catch_up(&mut self) {
-        let mut emit = |event: FeedEvent<'_, PartitionPositions>| {
-            if let FeedEvent::Item(_, sort_key, _) = event {
-                self.keys.push(sort_key.to_owned());
-            }
+        let mut emit = |event: FeedEvent<'_, PartitionPositions>| match event {
+            FeedEvent::Item(_, sort_key, _) => self.keys.push(sort_key.to_owned()),
+            FeedEvent::Position(position) => self.position.clone_from(position),
+            FeedEvent::Reset(..) => self.resets += 1,
+            _ => {}
         };
         let mut is_caught_up = false;
         while !is_caught_up {
@@ -143,4 +154,32 @@ fn a_follower_reads_for_itself_if_its_leader_stalls_or_leaves() {
             assert_eq!(follower.keys, ["a"]);
         });
     }
+}
+
+#[test]
+fn an_expired_marker_resets_only_its_own_watch() {
+    let limits = ShardLimits {
+        tombstone_delay_ms: 60_000,
+        ..ShardLimits::default()
+    };
+    simulate_with_limits(REPLICAS as u8, limits, async |cluster| {
+        write(&cluster, "first").await;
+        sleep(SETTLING).await;
+
+        // A replica that a marker does not name judges the marker by its age alone.
+        let mut recent = Watch::open(&cluster, REPLICAS).await.position;
+        let marker = &mut recent[0].1.seen;
+        let issued = marker.issued().expect("a feed dates its markers");
+        let seen = marker
+            .sequence_numbers()
+            .map(|(writer, number)| (WriterId(!writer.0), number))
+            .collect();
+        *marker = SeenMarker { seen }.issued_at(issued);
+        let mut old = recent.clone();
+        old[0].1.seen = recent[0].1.seen.issued_at(WallMs(1));
+
+        let mut watches = [recent, old].map(|position| Watch::resume(&cluster, REPLICAS, position));
+        join_all(watches.iter_mut().map(Watch::catch_up)).await;
+        assert_eq!(watches.map(|watch| watch.resets), [0, 1]);
+    });
 }
