@@ -76,7 +76,11 @@ impl Cluster {
         (0..nodes).for_each(|at| cluster.wait_until_it_responds(at));
         cluster.wait_until_all_are_linked();
         let assigned: Vec<usize> = (0..nodes).collect();
-        cluster.assign(&assigned);
+        cluster.stage_roles(&assigned);
+        // On an overloaded machine, nodes that have just started may confirm the layout late.
+        let ran = cluster.try_command(0, &["layout", "apply", "--version", "1"]);
+        let is_unconfirmed = ran.err.contains("the change is made, but only");
+        assert!(ran.is_success() || is_unconfirmed, "{ran:?}");
         let admin = cluster.admin(0);
         let bucket = admin.create_bucket(BUCKET);
         cluster.credentials = admin.create_key("tests", "garage");
@@ -105,6 +109,11 @@ impl Cluster {
 
     /// Gives nodes a role in a zone of their own, in one new layout version.
     pub fn assign(&self, nodes: &[usize]) {
+        self.stage_roles(nodes);
+        self.apply();
+    }
+
+    fn stage_roles(&self, nodes: &[usize]) {
         for &at in nodes {
             let zone = format!("zone{at}");
             self.command(
@@ -120,16 +129,12 @@ impl Cluster {
                 ],
             );
         }
-        self.apply();
     }
 
-    /// Applies the staged layout changes. On an overloaded machine, the other nodes may confirm
-    /// them only later.
+    /// Applies the staged layout changes.
     pub fn apply(&self) {
         let version = self.layout_version() + 1;
-        let ran = self.try_command(0, &["layout", "apply", "--version", &version.to_string()]);
-        let is_unconfirmed = ran.err.contains("the change is made, but only");
-        assert!(ran.is_success() || is_unconfirmed, "{ran:?}");
+        self.command(0, &["layout", "apply", "--version", &version.to_string()]);
     }
 
     /// The newest layout version that the first node knows.
