@@ -103,6 +103,8 @@ cluster() {
     select_ignored "a minute"
     # The many threads do not overload the machine, because each cluster also waits for a `ClusterPermit`.
     cargo test --workspace --test cluster -- --include-ignored --test-threads 16 "${skips[@]}"
+    # Every change must open the data of earlier releases, so these ignored tests do not wait for long CI.
+    cargo test --workspace --test golden -- --ignored "${skips[@]}"
 }
 
 rust_client() {
