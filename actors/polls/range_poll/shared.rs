@@ -90,7 +90,7 @@ impl SharedReads {
         match role {
             Role::Leader(open) => {
                 let group = open.close_when_complete().await;
-                shared = Some(seen.clone().issued_at(group.issued));
+                shared = Some(seen.issued_at(group.issued));
                 followers = group.followers;
             }
             Role::Follower(pages, deadline) => {
@@ -103,7 +103,7 @@ impl SharedReads {
 
         let marker = shared.unwrap_or_else(|| seen.clone());
         let mut pages = match ChangePages::new(router, partition, rest.clone(), marker).await {
-            // The expired marker may be a follower's, so each watch tries its own.
+            // Only a follower's marker may have expired, so each watch retries with its own marker.
             Err(ReadError::Poll(PollError::MarkerExpired)) if !followers.is_empty() => {
                 followers.clear();
                 ChangePages::new(router, partition, rest, seen).await?

@@ -128,8 +128,8 @@ export function accountFor(receipt, stored, item, lastEdit) {
 }
 
 /**
- * Returns whether the other database's `receipt` shows that it has sent an edit that it shared with
- * `record`, even if a later edit has overwritten that edit's values.
+ * Returns whether `receipt` shows that another copy of the database has sent an inherited edit of
+ * `record`, even if a later edit has overwritten the inherited edit's values.
  */
 export function showsSent(receipt, record) {
   const mayBeLeft = receipt.left.includes(record.since) || mayOmit(receipt, record)

@@ -124,8 +124,8 @@ impl Rows<'_> {
 }
 
 impl PartitionStep<'_, '_> {
-    /// Remembers that the edit in `record` replaces the server's values, except for `kept`. Call this before its base
-    /// changes.
+    /// Remembers that the edit in `record` replaces the server's values, except for `kept`. Call this before the
+    /// record's base changes.
     pub(crate) fn note_replacement(&mut self, record: &Record, kept: &[Value]) -> Result<()> {
         let values = without(&[&record.base[..], &record.forgotten].concat(), kept);
         if values.is_empty() {

@@ -166,8 +166,8 @@ impl Receipt {
         doubted_if(is_inherited || !edits.is_empty(), record)
     }
 
-    /// Returns whether the other file has sent an edit that it shared with `record`, even if a later edit has overwritten
-    /// that edit's values.
+    /// Returns whether another copy of the file has sent an inherited edit of `record`, even if a later edit has
+    /// overwritten the inherited edit's values.
     pub(crate) fn shows_sent(&self, record: &Record) -> bool {
         let may_be_left = self.left.contains(&record.since) || self.may_omit(record);
         self.number > 0 && record.is_inherited && !record.is_recovering() && !may_be_left
