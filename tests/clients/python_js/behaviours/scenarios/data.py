@@ -5,7 +5,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from remote import DELETE, NEVER, Queue, op, write
-from stage import CLIENT, RACERS, equal, fails, increment, outcome, race, texts, until, until_ready, vectors
+from stage import CLIENT, RACERS, answered, equal, fails, increment, outcome, race, texts, until, until_ready, vectors
 
 FAR_FUTURE = 4_000_000_000
 
@@ -354,7 +354,7 @@ def range_deletion_is_ordered_with_transactions(stage, key, items) -> None:
     def move_job() -> None:
         queue = Queue(stage.open()[key], on_interruption=lambda _: None)
         while not is_over.is_set():
-            for job in queue.take():
+            for job in answered(queue.take):
                 job.retry(delay=0)
 
     with ThreadPoolExecutor(RACERS + 1) as pool:
