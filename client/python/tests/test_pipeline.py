@@ -158,7 +158,7 @@ class Pipelines(unittest.IsolatedAsyncioTestCase):
         request.writer.write(HEAD + chunk(request.line(0) + request.line(1)))
         asyncio.get_running_loop().call_later(0.05, request.writer.write, chunk(b""))
         self.assertEqual(await self.outcomes(calls), [0, 1])
-        self.assertEqual(len(self.kv._caller._current.pool._idle), 1)
+        self.assertEqual(len(self.kv._caller.failover.current.pool._idle), 1)
 
     async def test_after_a_cut_at_any_byte_only_calls_without_a_whole_line_are_retried(self) -> None:
         cut = 0

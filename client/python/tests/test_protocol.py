@@ -326,8 +326,10 @@ class Protocol(unittest.TestCase):
                     self.assertRaisesRegex(k2v.InvalidRequest, "^K2V_URL must look like", k2v.Bucket.from_env)
                     continue
                 kv = k2v.Bucket.from_url(vector["url"]) if vector["bucket"] else k2v.Bucket.from_env()
-                self.assertEqual((kv.name, kv._caller._region), (vector["bucket"] or "other", vector["region"]))
-                self.assertEqual(",".join(endpoint.origin for endpoint in kv._caller._endpoints), vector["endpoint"])
+                self.assertEqual((kv.name, kv._caller.signer._region), (vector["bucket"] or "other", vector["region"]))
+                self.assertEqual(
+                    ",".join(endpoint.origin for endpoint in kv._caller.failover.endpoints), vector["endpoint"]
+                )
                 key = k2v.Credentials(vector["keyId"], vector["secret"], vector["sessionToken"])
                 self.assertEqual(kv._caller.credentials.get_now(), key)
                 self.assertRaisesRegex(k2v.InvalidRequest, "^[^:]*is a URL[^@]*$", k2v.Bucket.from_env, vector["url"])
@@ -461,7 +463,7 @@ class Protocol(unittest.TestCase):
                 self.raise_on_signal(kind)
                 with mock.patch.object(Response, name, lambda *_: signal.raise_signal(signal.SIGTERM)):
                     self.assertRaisesRegex(kind, "from the handler", kv["p"].take)
-                pool = kv._caller._current.pool
+                pool = kv._caller.failover.current.pool
                 self.assertEqual((pool._idle, pool._busy), ([], set()))
                 self.assertEqual(kv["p"].take(), [])
 

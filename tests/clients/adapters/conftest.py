@@ -12,7 +12,7 @@ import uuid
 from types import SimpleNamespace
 
 import pytest
-from troupe_k2v._calls import Caller
+from troupe_k2v._calls.caller import Caller
 from troupe_k2v.adapters.limits import AsyncTroupeStorage, TroupeStorage
 
 STORAGES = {"memory://": TroupeStorage, "async+memory://": AsyncTroupeStorage}

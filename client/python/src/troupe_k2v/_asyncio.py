@@ -15,7 +15,7 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 from . import _bucket, _lock, _partition, _queue, _rate_limit
 from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
-from ._calls import Caller, SharedAttempt
+from ._calls.caller import Caller, SharedAttempt
 from ._effects import (
     Admit,
     Ask,

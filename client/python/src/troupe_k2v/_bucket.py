@@ -13,7 +13,9 @@ from . import _arguments as arguments
 from . import _limits as limits
 from . import _wire as wire
 from ._arguments import OMITTED, Duration, Omitted
-from ._calls import Answer, Call, Caller, Endpoint, Safety
+from ._calls.call import Answer, Call, Safety
+from ._calls.caller import Caller
+from ._calls.endpoint import Endpoint
 from ._credentials import Provider
 from ._effects import Pause, Steps, Stream
 from ._errors import Conflict, InvalidRequest, K2VError
@@ -162,12 +164,12 @@ class BaseBucket:
 
         seconds = arguments.span("expires_in of a delegation", expires_in, limits.DELEGATION_YEARS_MAX)
         policy = {
-            "expires": self._caller.now() + math.ceil(seconds),
+            "expires": self._caller.clock.now() + math.ceil(seconds),
             "bucket": self.name,
             **scope,
             "read": arguments.check("read", read, bool),
             "write": arguments.check("write", write, bool),
-            "issued": self._caller.now_ms(),
+            "issued": self._caller.clock.now_ms(),
         }
         if subject is not OMITTED:
             policy["subject"] = arguments.subject(subject)
@@ -237,7 +239,7 @@ def revoke(
         if answer.status != 204:
             raise ValueError(f"its status is {answer.status}")
 
-    body = wire.body({**user, "now": self._caller.now_ms()})
+    body = wire.body({**user, "now": self._caller.clock.now_ms()})
     return self._caller.call(Call("POST", Safety.RETRYABLE_WRITE, query={"revoke": ""}, body=body), parse)
 
 

@@ -10,7 +10,8 @@ from typing import Generic, TypeVar
 from . import _arguments as arguments
 from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
-from ._calls import InDoubt, Reporter, backoff
+from ._calls.backoff import Reporter, backoff
+from ._calls.call import InDoubt
 from ._effects import CallQueue, Steps
 from ._errors import K2VError, LockLost, LockTimeout, PreconditionFailed, Unavailable
 from ._partition import BasePartition, poll

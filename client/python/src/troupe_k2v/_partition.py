@@ -12,7 +12,9 @@ from . import _arguments as arguments
 from . import _limits as limits
 from . import _wire as wire
 from ._arguments import DELETE, NEVER, OMITTED, Delete, Duration, ExpiresAt, ExpiresIn, Omitted
-from ._calls import Answer, Call, Caller, InDoubt, Safety, Throttle, backoff
+from ._calls.backoff import Throttle, backoff
+from ._calls.call import Answer, Call, InDoubt, Safety
+from ._calls.caller import Caller
 from ._effects import CallQueue, Emit, Steps, Stream, Undoable
 from ._errors import Conflict, InvalidRequest, K2VError, PreconditionFailed, SlowDown
 from ._items import Change, Content, Item, Value, Version, Write, encode_value
@@ -48,7 +50,8 @@ class BasePartition:
         seconds = math.ceil(arguments.seconds("expires_in", expires_in))
         if seconds > limits.PRESIGNED_SECONDS_MAX:
             raise InvalidRequest(f"a presigned URL is valid for at most {limits.PRESIGNED_SECONDS_MAX} seconds")
-        return self._caller.presign(method, self.key, arguments.key("the sort key", sort_key), seconds)
+        endpoint = self._caller.failover.current
+        return self._caller.signer.presign(endpoint, method, self.key, arguments.key("the sort key", sort_key), seconds)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.key!r} of {self._caller.bucket!r}>"

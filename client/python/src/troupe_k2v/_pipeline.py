@@ -16,18 +16,11 @@ from dataclasses import dataclass
 from typing import Any, TypeAlias
 
 from . import _limits as limits
-from ._calls import (
-    PARSE_ERRORS,
-    REQUEST_ID,
-    Answer,
-    Call,
-    Caller,
-    Endpoint,
-    Safety,
-    SharedAttempt,
-    is_correctable,
-    read_answer,
-)
+from ._calls.call import REQUEST_ID, Answer, Call, Safety
+from ._calls.caller import Caller, SharedAttempt
+from ._calls.endpoint import Endpoint
+from ._calls.exchange import read_answer
+from ._calls.failures import PARSE_ERRORS, is_correctable
 from ._effects import Steps
 from ._errors import InvalidRequest, Unavailable
 from ._http import Connection
@@ -169,12 +162,12 @@ class Pipeline:
             # Every entry is a read or has an idempotency key, so the request is as safe to retry as a read.
             body = b'{"entries":[%b]}' % b",".join([entry.encoded for entry in entries])
             call = Call("POST", Safety.READ, query={"pipeline": ""}, body=body)
-            target, headers, body = self._caller.sign(self._endpoint, call, credentials)
+            target, headers, body = self._caller.signer.sign(self._endpoint, call, credentials)
 
             for entry in entries:
                 entry.attempt.was_sent = True
                 entry.attempt.call.access_key_id = credentials.access_key_id
-            connection.is_frozen = self._caller.watchdog(self._endpoint, call)
+            connection.is_frozen = self._caller.failover.watchdog(self._endpoint, call)
             yield from connection.request(call.method, target, headers, body, self._silence_max + call.upload_time)
             self._endpoint.answered_at = time.monotonic()
 

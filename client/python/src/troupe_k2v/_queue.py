@@ -15,7 +15,8 @@ from typing import Any, Generic, TypeVar
 from . import _arguments as arguments
 from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
-from ._calls import InDoubt, Reporter
+from ._calls.backoff import Reporter
+from ._calls.call import InDoubt
 from ._effects import Pause, Steps, bounded
 from ._errors import InvalidRequest, K2VError, LeaseLost, OutcomeUnknown, PreconditionFailed, Unavailable
 from ._items import Value
@@ -410,7 +411,7 @@ def _count(partition: BasePartition) -> Steps[tuple[Counter[str], float]]:
             due, attempts, is_leased, name = job.groups()
             if int(attempts) >= 2**32 or len(name.encode()) > JOB_NAME_BYTES_MAX:
                 continue
-            age = partition._caller.node_time() - int(due) / 1000
+            age = partition._caller.clock.node_time() - int(due) / 1000
             counts["due" if age >= 0 else "leased" if is_leased else "delayed"] += 1
             oldest_age = max(oldest_age, age)
     return counts, oldest_age

@@ -52,7 +52,7 @@ def hit(self: BaseRateLimit, key: str, cost: int = 1) -> Steps[RateLimitResult]:
         # Any other failure means that the item is not a rate limit counter.
         if [f.reason for f in refusal.failed] != ["aboveMax"] or (ends_at := refusal.failed[0].expires) is None:
             raise
-        return RateLimitResult(False, 0, max(0, min(ends_at - self._caller.node_time(), self._window)))
+        return RateLimitResult(False, 0, max(0, min(ends_at - self._caller.clock.node_time(), self._window)))
     return RateLimitResult(True, self._limit - used, 0)
 
 

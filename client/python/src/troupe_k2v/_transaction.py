@@ -12,7 +12,8 @@ from . import _arguments as arguments
 from . import _limits as limits
 from . import _wire as wire
 from ._arguments import OMITTED, Duration, ExpiresAt, ExpiresIn, Omitted
-from ._calls import Answer, Call, Caller, InDoubt, Safety
+from ._calls.call import Answer, Call, InDoubt, Safety
+from ._calls.caller import Caller
 from ._effects import CallQueue, Steps
 from ._errors import InvalidRequest
 from ._items import Content, Value, Version, encode_value

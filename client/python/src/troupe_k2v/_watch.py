@@ -8,7 +8,10 @@ from collections.abc import Callable, Iterator, Mapping
 from . import _arguments as arguments
 from . import _limits as limits
 from . import _wire as wire
-from ._calls import PARSE_ERRORS, Call, Caller, Safety, Throttle, backoff, garbled, in_answer, is_transient
+from ._calls.backoff import Throttle, backoff
+from ._calls.call import Call, Safety
+from ._calls.caller import Caller
+from ._calls.failures import PARSE_ERRORS, garbled, in_answer, is_transient
 from ._effects import Emit, Stream
 from ._errors import K2VError, SlowDown, Unavailable
 from ._http import EVENTS
@@ -113,7 +116,7 @@ def follow(
                 raise
             interruption = error
         if endpoint:
-            caller.avoid(endpoint)
+            caller.failover.avoid(endpoint)
             interruption = in_answer(headers, interruption)
         if on_interruption:
             on_interruption(interruption)

@@ -10,7 +10,7 @@ from typing import Any
 
 from . import _arguments as arguments
 from ._arguments import DELETE, OMITTED
-from ._calls import OCTETS, TOKEN, Answer, Call, Safety
+from ._calls.call import OCTETS, TOKEN, Answer, Call, Safety
 from ._errors import InvalidRequest
 from ._http import is_delimited
 from ._items import JSON, Content, Item, Version, Write, encode_text, encode_value

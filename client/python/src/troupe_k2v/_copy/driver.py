@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, TypeAlias
 
-from .._calls import Caller
+from .._calls.caller import Caller
 from .._errors import InvalidRequest
 from . import process
 from .process import native
@@ -78,7 +78,7 @@ class Driver:
     async def _take_turns(self) -> None:
         while True:
             self._news.clear()
-            clocks = time.monotonic(), time.time(), self._caller.node_time(), self._caller.answered_at()
+            clocks = time.monotonic(), time.time(), self._caller.clock.node_time(), self._caller.failover.answered_at()
             effects, wake_at, is_finished = self._engine.turn(*clocks)
             for effect in effects:
                 self._carry_out(effect)

@@ -5,7 +5,7 @@ from typing import Self
 from .. import _arguments as arguments
 from .._blocking import as_method
 from .._bucket import BaseBucket
-from .._calls import Answer, Call, Safety
+from .._calls.call import Answer, Call, Safety
 from .._effects import Steps
 from .._errors import K2VError, PreconditionFailed
 from .._items import Value, encode_value

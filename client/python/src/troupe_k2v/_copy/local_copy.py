@@ -154,7 +154,7 @@ class LocalCopy(BaseLocalCopy):
         removed = 0
         for item in partition.items(prefix=RECEIPTS):
             written_at = native.receipt_time(item.values[0]) if item else None
-            if written_at and written_at < partition._caller.node_time() - seconds:
+            if written_at and written_at < partition._caller.clock.node_time() - seconds:
                 # The delete is conditional, because the device may write again at this very moment.
                 with suppress(PreconditionFailed):
                     partition.delete(item.sort_key, etag=item.etag)

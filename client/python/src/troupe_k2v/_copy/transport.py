@@ -4,7 +4,9 @@ from typing import NamedTuple, Self
 
 from .. import _limits as limits
 from .._asyncio import as_method, as_stream
-from .._calls import Answer, Call, Caller, Safety, in_answer
+from .._calls.call import Answer, Call, Safety
+from .._calls.caller import Caller
+from .._calls.failures import in_answer
 from .._effects import Emit, Steps, Stream
 from .._errors import K2VError, PreconditionFailed, SlowDown, Unavailable
 from .._http import EVENTS
@@ -85,9 +87,9 @@ class Transport:
                 while chunk := (yield from connection.read()):
                     yield Emit(chunk)
         except OSError as error:
-            self._caller.avoid(endpoint)
+            self._caller.failover.avoid(endpoint)
             raise in_answer(headers, Unavailable(f"the stream broke off: {error!r}")) from error
-        self._caller.avoid(endpoint)
+        self._caller.failover.avoid(endpoint)
 
     @as_method
     def renew_suspect_credentials(self) -> Steps[None]:

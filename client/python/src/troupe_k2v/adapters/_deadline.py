@@ -7,7 +7,8 @@ from typing import TypeVar, cast
 
 from .._arguments import Duration, seconds
 from .._bucket import BaseBucket
-from .._calls import Answer, Call, Caller, Safety
+from .._calls.call import Answer, Call, Safety
+from .._calls.caller import Caller
 from .._effects import Effect, Pause, Send, Share, Steps, bounded
 from .._errors import OutcomeUnknown, Unavailable
 
