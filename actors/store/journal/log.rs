@@ -7,6 +7,7 @@ use super::recovery::{self, IntactRecord, JournalGap, Scan};
 use super::{JournalFile, Lsn, write_zeros};
 use crate::error::DAMAGE_ADVICE;
 use crate::{CommitError, StoreError};
+use bytes::Bytes;
 use std::io;
 use std::sync::Arc;
 
@@ -82,7 +83,7 @@ impl<F: JournalFile> Journal<F> {
         file: F,
         header: JournalHeader,
         known: ReplayStart,
-        mut apply: impl FnMut(Arc<[u8]>, &IntactRecord),
+        mut apply: impl FnMut(Bytes, &IntactRecord),
     ) -> Result<Journal<F>, ReplayError> {
         let JournalHeader {
             environment,
@@ -293,7 +294,7 @@ pub(crate) fn read_unapplied(
     file: &impl JournalFile,
     header: JournalHeader,
     known: ReplayStart,
-    mut apply: impl FnMut(Arc<[u8]>),
+    mut apply: impl FnMut(Bytes),
 ) -> io::Result<(ReplayStart, Option<JournalGap>)> {
     let scan = recovery::scan(file, header.environment, header.capacity)?;
     let openings = scan.records.iter().map(|found| found.head.stamp.opening);

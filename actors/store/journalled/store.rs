@@ -16,6 +16,7 @@ use crate::tree::{SpaceNeed, Tree};
 use crate::write_set::WriteSet;
 use crate::{CommitError, Epoch, FailureCause, Store, StoreError, StoreSnapshot, Write, summary};
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -472,7 +473,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         writer: &mut WriteState<F>,
         record: RecordBuilder,
         rows_bytes: usize,
-    ) -> Result<Arc<[u8]>, CommitError> {
+    ) -> Result<Bytes, CommitError> {
         let (mut bytes, stamp) = match writer.journal.append(record) {
             Ok(Some(appended)) => appended,
             Ok(None) => return Err(writer.mark_broken(FailureCause::JournalSpace)),
@@ -489,8 +490,9 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             writer.journal.synced(stamp.sequence);
         }
 
+        // The memtable keeps this buffer, so free the padding's memory.
         bytes.truncate(HEAD_BYTES + rows_bytes);
-        Ok(bytes.into())
+        Ok(bytes.into_boxed_slice().into())
     }
 
     /// Reserves space in the tree for `need` and for all committed rows that are not yet

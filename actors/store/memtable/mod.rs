@@ -16,6 +16,7 @@ use super::journal::record::{self, HEAD_BYTES};
 use super::rows::{Keyspace, RawRow, RowBounds, RowChange};
 use super::tree::SpaceNeed;
 use bloom_filter::BloomFilter;
+use bytes::Bytes;
 use imbl::OrdMap;
 use index::{IndexKey, RowIndex, RowPlace};
 use std::ops::Bound;
@@ -52,7 +53,7 @@ pub(crate) struct Memtable {
 
 #[derive(Debug, Default)]
 struct SharedRows {
-    records: boxcar::Vec<Arc<[u8]>>,
+    records: boxcar::Vec<Bytes>,
     /// The row index of each keyspace, in the order of [`Keyspace::index`].
     indexes: [RowIndex; Keyspace::ALL.len()],
 }
@@ -60,8 +61,8 @@ struct SharedRows {
 impl Memtable {
     /// Inserts the rows of a journal record, which must not include padding. The rows supersede
     /// older versions of the same keys.
-    pub(crate) fn insert(&mut self, record: &Arc<[u8]>) {
-        let number = self.shared.records.push(Arc::clone(record));
+    pub(crate) fn insert(&mut self, record: &Bytes) {
+        let number = self.shared.records.push(record.clone());
         assert_eq!(number, self.records as usize, "a snapshot does not insert");
         let mut at = HEAD_BYTES;
         while let Some((row, next)) = record::row_at(record, at) {
@@ -261,7 +262,7 @@ mod tests {
         prop::collection::vec(prop::collection::vec((key, value), 0..8), 0..8)
     }
 
-    fn record(rows: &[(Key, Option<Vec<u8>>)]) -> Arc<[u8]> {
+    fn record(rows: &[(Key, Option<Vec<u8>>)]) -> Bytes {
         let mut builder = RecordBuilder::with_capacity(0);
         for ((keyspace, key), value) in rows {
             builder.push(&RowChange {
