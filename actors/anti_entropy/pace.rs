@@ -82,6 +82,7 @@ impl Pace {
             clock,
             mut items,
             idempotency_records,
+            ..
         } = states;
         if !idempotency_records.is_empty() {
             // Idempotency records are only appended and cause no reads, so they are not paced.

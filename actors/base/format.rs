@@ -12,6 +12,7 @@
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::sync::Arc;
 
 /// The format versions that this build can read and write: the newest version in the module's
 /// table, and the previous version if that was released.
@@ -19,6 +20,9 @@ pub const SUPPORTED: FormatRange = FormatRange {
     oldest: FormatVersion::FIRST,
     newest: FormatVersion::V0_2,
 };
+
+/// A function that returns the cluster's active format version, which messages may use.
+pub type ActiveFormat = Arc<dyn Fn() -> FormatVersion + Send + Sync>;
 
 /// A version of the on-disk and wire formats. The module documentation lists all versions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]

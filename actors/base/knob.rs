@@ -26,6 +26,7 @@ pub enum Knob {
     NamedWriters,
     PageItems,
     ProposalKeptBytes,
+    SentCopyBytes,
     ShardWritesInFlight,
     ShardYieldMessages,
     TombstoneStepRows,

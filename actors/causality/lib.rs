@@ -47,10 +47,11 @@ pub use stamp::{Frontier, HistoryStamp, NodeTag, StoreChange, Timeline};
 pub use state_hash::{ETag, MalformedETag};
 pub use token::{SeenItem, TokenError};
 
+use serde::{Deserialize, Serialize};
 use troupe_base::ids::WriterId;
 
 /// The unique version of one write: a writer id and a time on that writer id's clock.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Dot {
     /// The writer id that minted (generated) the dot. A replica of a shard uses one writer id at a
     /// time.

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use troupe_base::change_signal::ChangeListener;
 use troupe_base::cluster_time::ClusterClock;
+use troupe_base::format::ActiveFormat;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, ShardIndex};
 use troupe_causality::HistoryStamp;
 use troupe_causality::{Item, SeenMarker};
@@ -69,8 +70,9 @@ impl Replicas {
         shards: Shards,
         peers: Peers,
         layouts: CurrentLayout,
+        format: ActiveFormat,
     ) -> (Replicas, ReplicaService) {
-        let router = Arc::new(Router::new(node, shards, peers, layouts));
+        let router = Arc::new(Router::new(node, shards, peers, layouts, format));
         let transactions = Arc::new(Transactions::start(Arc::clone(&router)));
         let revocations = Arc::default();
         let service = ReplicaService::new(

@@ -153,6 +153,17 @@ impl Inner {
                 shard,
                 request,
             } => Ok(self.ask_register(version, shard, request).await.encode()),
+            Message::RegisterWithoutCopies {
+                version,
+                shard,
+                request,
+                copies,
+            } => {
+                let shards = self.router.shards();
+                let restored = time_sliced(pin!(shards.restore_request(request, &copies))).await;
+                let answer = restored.map(|request| self.ask_register(version, shard, request));
+                Ok(encode(&OptionFuture::from(answer).await))
+            }
             Message::Resolve {
                 version,
                 shard,

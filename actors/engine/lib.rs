@@ -27,6 +27,7 @@ use std::time::Duration;
 use tokio::task::AbortHandle;
 use troupe_anti_entropy::{AntiEntropy, AntiEntropyParts, AntiEntropyService};
 use troupe_base::cluster_time::ClusterClock;
+use troupe_base::format::ActiveFormat;
 use troupe_base::format::FormatVersion;
 use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::job::Progress;
@@ -198,6 +199,7 @@ impl Engine {
             shards.clone(),
             Arc::clone(&peers),
             current_layout(&control),
+            active_format(&control),
         );
 
         let decision = incarnation.handle();
@@ -401,4 +403,9 @@ fn start_entropy(
 fn current_layout(control: &Control) -> CurrentLayout {
     let control = control.clone();
     Arc::new(move || control.snapshot().layout.clone())
+}
+
+fn active_format(control: &Control) -> ActiveFormat {
+    let control = control.clone();
+    Arc::new(move || control.snapshot().format.active)
 }

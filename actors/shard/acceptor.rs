@@ -1,12 +1,14 @@
 //! A shard's role as a Paxos acceptor: the requests that a leader sends, and the rules by which
 //! they change the shard's [`Register`].
 
-use super::BatchId;
+use super::copies::{self, ValueCopy};
 use super::head::RangeHead;
 use super::register::{Lineage, Proposal, ProposalId, Register, RegisterBallot};
+use super::{BatchId, States};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::borrow::Cow;
+use std::sync::Arc;
 use troupe_base::ids::{ItemKey, ShardIndex};
 use troupe_base::limits::CONDITIONAL_ITEMS_MAX;
 use troupe_causality::{Context, Item};
@@ -101,6 +103,29 @@ impl RegisterRequest {
             RegisterRequest::Prepare { offer, .. } => offer.as_ref()?.open.as_ref(),
             RegisterRequest::Accept { proposal, .. } => Some(proposal),
         }
+    }
+
+    /// Returns the request with the copies in its proposal emptied, and those copies. Returns
+    /// `None` if there are no copies. [`super::Shards::restore_request`] reverses this.
+    pub fn without_copies(&self) -> Option<(RegisterRequest, Vec<ValueCopy>)> {
+        let copies = &self.proposal()?.states.copies;
+        if copies.is_empty() {
+            return None;
+        }
+
+        let mut request = self.clone();
+        let states = request.proposed_mut()?;
+        states.items = copies::omit(&states.items, copies);
+        Some((request, copies.clone()))
+    }
+
+    /// Returns the item states of [`RegisterRequest::proposal`] for modification.
+    pub(super) fn proposed_mut(&mut self) -> Option<&mut States> {
+        let proposal = match self {
+            RegisterRequest::Prepare { offer, .. } => offer.as_mut()?.open.as_mut()?,
+            RegisterRequest::Accept { proposal, .. } => proposal,
+        };
+        Some(Arc::make_mut(&mut proposal.states))
     }
 
     /// Returns whether the request reads any item, idempotency record or key range.

@@ -200,9 +200,12 @@ impl BatchSender {
         // Reuse the encoded body for consecutive peers for which the same parts are omitted.
         let mut body = Bytes::new();
         let mut encoded = None;
+        let has_copies = chosen
+            .as_ref()
+            .is_some_and(|(_, proposed)| !proposed.copies.is_empty());
         for peer in to {
-            // Omit what the peer already has: old entries of the shard clock, and the values of a
-            // proposal that it has accepted.
+            // Omit what the peer already has: old entries of the shard clock, the values of a
+            // proposal that it has accepted, and copies of stored values.
             let short = self.sender.shorten(peer, shard, &states.clock);
             let proposal = chosen.as_ref().map(|(acceptors, proposed)| {
                 let id = acceptors.id;
@@ -210,7 +213,7 @@ impl BatchSender {
                 (MergedProposal { id, is_omitted }, &**proposed)
             });
             let omits_values = proposal.is_some_and(|(proposal, _)| proposal.is_omitted);
-            let is_shortened = short.is_some() || omits_values;
+            let is_shortened = short.is_some() || omits_values || has_copies;
             let form = Some((short.clone(), omits_values));
             if encoded != form {
                 body = MergeRequest::encode_short(shard, &states, short, proposal).into();
@@ -227,7 +230,8 @@ impl BatchSender {
                 whole,
             };
 
-            if body.len() > PIECE_BYTES_MAX {
+            // A merge with copies becomes large when the peer restores them.
+            if body.len() > PIECE_BYTES_MAX || has_copies {
                 self.send_now(peer, body.clone(), vec![merge]);
             } else {
                 self.enqueue(peer, &body, merge);

@@ -952,21 +952,24 @@ impl ShardCore {
                 self.merge_item(&mut new, more, &ours, &states.clock);
             }
 
-            // The states of a decided transaction are sent to peers even if they change nothing
-            // locally.
-            if staged.batch.quorum.has_peers() {
-                let partition = state.partition.clone();
-                let sort_key = state.sort_key.clone();
-                let merged = ItemState::own(partition, sort_key, new.encode().into());
-                staged.states.items.push(merged);
-            }
-
             // An unchanged item is not written again, but the response must wait until its last
             // change is durable.
-            if new == old.item {
+            let put = if new == old.item {
                 staged.after = staged.after.max(self.overlay.batch_of(&key));
+                None
             } else {
                 self.put_merged(now, state, key, &old, &new, &mut staged)?;
+                staged.writes.last()
+            };
+
+            // The states of a decided transaction are sent to peers even if they change nothing
+            // locally. A state that has a new row shares the row's buffer.
+            if staged.batch.quorum.has_peers() {
+                let merged = put.and_then(ItemState::stored_by).unwrap_or_else(|| {
+                    let partition = state.partition.clone();
+                    ItemState::own(partition, state.sort_key.clone(), new.encode().into())
+                });
+                staged.states.items.push(merged);
             }
         }
 

@@ -28,6 +28,7 @@ mod change_log;
 mod change_overflow;
 mod changes;
 pub mod clock;
+mod copies;
 mod core;
 mod dots;
 mod error;
@@ -74,6 +75,7 @@ pub use acceptor::{
 pub use change_log::{ChangeLogs, LogId, LogPage, LogPosition};
 pub use changes::{Changes, Since, Unseen};
 pub use clock::{Moment, PeerSide, ShardClock};
+pub use copies::ValueCopy;
 pub use error::{PollError, UnknownCause, WriteError, WriteErrorClass};
 pub use event::{Effect, Event, RepairEnd};
 pub use handle::{ShardParts, Shards, StoredShards, Subscription, Votes};

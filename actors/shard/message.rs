@@ -2,7 +2,8 @@
 //! responses.
 //!
 //! ```text
-//! body    = merge+                                      the subsystem's byte precedes it
+//! body    = ([copies] ‖ merge)+                         the subsystem's byte precedes it
+//! copies  = ff 7f ‖ count varint ‖ copy*                from format version 13 on; see copies.rs
 //! merge   = shard varint ‖ clock ‖ (0 | 1 ‖ omitted) ‖ states varint ‖ state* ‖ records ‖ (0 | 1 ‖ proposal)
 //! proposal = id ‖ (0 | 1)                               1 if its values and records are omitted
 //! omitted = before varint ‖ digest[16]                  see short_clock.rs
@@ -18,6 +19,7 @@
 
 pub use super::short_clock::Omitted;
 
+use super::copies::{self, ValueCopy};
 use super::{ItemState, ProposalId, States, WriteError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -27,6 +29,10 @@ use troupe_base::limits::{CLOCK_WRITERS_MAX, MERGES_PER_MESSAGE_MAX};
 use troupe_causality::Context;
 use troupe_store::idempotency::IdempotencyRecords;
 use troupe_store::timelines::StoreProgress;
+
+/// The bytes that introduce the copies of a merge. No merge begins with them, because they encode
+/// no valid shard.
+const COPIES_MARK: [u8; 2] = [0xff, 0x7f];
 
 /// The wire representation of a [`MergeRequest`].
 #[derive(Serialize, Deserialize)]
@@ -71,6 +77,8 @@ pub struct MergeRequest {
     /// receiver must restore these entries from its own clock before it merges.
     pub omitted: Option<Omitted>,
     pub proposal: Option<MergedProposal>,
+    /// The values that are empty in `states`, and that the receiver must restore from its rows.
+    pub copies: Vec<ValueCopy>,
 }
 
 /// A replica's response to a [`MergeRequest`].
@@ -86,7 +94,8 @@ pub enum MergeAnswer {
     /// clock.
     OtherClock(Context),
     /// Nothing was merged, because the replica's register does not contain the proposal whose
-    /// values were omitted. The sender must resend the merge with the values.
+    /// values were omitted, or its rows lack the source of a copy. The sender must resend the merge
+    /// with the values.
     OtherProposal,
 }
 
@@ -105,7 +114,7 @@ impl MergeRequest {
     ///
     /// `short`, if given, replaces the full shard clock. `chosen` is the Paxos proposal that the
     /// merge stores, with the proposal's states. If its `is_omitted` is set, the proposal's values
-    /// and the idempotency records are left out.
+    /// and the idempotency records are left out. Otherwise only its copies are left out.
     pub fn encode_short(
         shard: ShardIndex,
         states: &States,
@@ -113,7 +122,12 @@ impl MergeRequest {
         chosen: Option<(MergedProposal, &States)>,
     ) -> Vec<u8> {
         let accepted = chosen.filter(|(proposal, _)| proposal.is_omitted);
-        let emptied = accepted.map(|(_, proposed)| states.replace_values_of(proposed, |_| &[]));
+        let copies = chosen
+            .filter(|(proposal, proposed)| !proposal.is_omitted && !proposed.copies.is_empty())
+            .map(|(_, proposed)| &proposed.copies);
+        let emptied = accepted
+            .map(|(_, proposed)| states.replace_values_of(proposed, |_| &[]))
+            .or_else(|| Some(copies::omit(&states.items, copies?)));
         let wire = emptied
             .as_ref()
             .unwrap_or(&states.items)
@@ -138,7 +152,10 @@ impl MergeRequest {
             },
             proposal: chosen.map(|(proposal, _)| proposal),
         };
-        to_bytes(&message)
+        match copies {
+            Some(copies) => to_bytes(&(COPIES_MARK, copies, message)),
+            None => to_bytes(&message),
+        }
     }
 
     /// Decodes one or more concatenated merges. The decoded items share memory with `body`.
@@ -163,6 +180,10 @@ impl MergeRequest {
     /// Decodes the first merge in `bytes`, which must be a suffix of `body`. Returns the merge and
     /// the remaining bytes.
     fn take<'b>(body: &Bytes, bytes: &'b [u8]) -> Result<(MergeRequest, &'b [u8]), MalformedMerge> {
+        let (copies, bytes) = match bytes.strip_prefix(&COPIES_MARK) {
+            Some(marked) => postcard::take_from_bytes(marked).map_err(|_| MalformedMerge)?,
+            None => (Vec::new(), bytes),
+        };
         let (message, rest) = postcard::take_from_bytes(bytes).map_err(|_| MalformedMerge)?;
         let Message {
             shard,
@@ -190,12 +211,14 @@ impl MergeRequest {
             clock,
             items,
             idempotency_records: idempotency_records.into_owned(),
+            ..States::default()
         };
         let request = MergeRequest {
             shard,
             states,
             omitted,
             proposal,
+            copies,
         };
         Ok((request, rest))
     }

@@ -52,7 +52,7 @@ impl PeerService for MergeServer {
             for merge in merges {
                 let shard = merge.shard;
                 let states = match holds(shard) {
-                    true => restored(&shards, merge),
+                    true => restored(&shards, merge).await,
                     false => Err(MergeAnswer::Refused(WriteError::NotHere)),
                 };
                 match states {
@@ -98,16 +98,23 @@ impl PeerService for MergeServer {
     }
 }
 
-/// Returns the item states of `merge`, after restoring the proposal values and clock entries that
-/// the sender has omitted. If they cannot be restored, returns the response that asks the sender
-/// for the full merge.
-fn restored(shards: &Shards, merge: MergeRequest) -> Result<States, MergeAnswer> {
+/// Returns the item states of `merge`, after restoring the proposal values, copies and clock
+/// entries that the sender has omitted. If they cannot be restored, returns the response that asks
+/// the sender for the full merge.
+async fn restored(shards: &Shards, merge: MergeRequest) -> Result<States, MergeAnswer> {
     let MergeRequest {
         shard,
         mut states,
         omitted,
         proposal,
+        copies,
     } = merge;
+
+    if !copies.is_empty() {
+        // Boxed to keep the future of an ordinary merge small.
+        let restored = Box::pin(shards.restore_copies(&states.items, &copies)).await;
+        states.items = restored.ok_or(MergeAnswer::OtherProposal)?;
+    }
 
     if let Some(MergedProposal {
         id,

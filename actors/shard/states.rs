@@ -1,5 +1,6 @@
 //! Item states in the form in which the replicas of a shard send them to each other.
 
+use super::ValueCopy;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::borrow::Cow;
@@ -100,6 +101,10 @@ pub struct States {
     pub items: Vec<ItemState>,
     /// The idempotency records to store in the same commit as the items.
     pub idempotency_records: IdempotencyRecords,
+    /// The values in `items` that messages may omit, because the replicas probably store the same
+    /// bytes. Only the leader that has made a proposal knows its copies.
+    #[serde(skip)]
+    pub copies: Vec<ValueCopy>,
 }
 
 impl States {
@@ -108,7 +113,7 @@ impl States {
         States {
             clock,
             items,
-            idempotency_records: IdempotencyRecords::default(),
+            ..States::default()
         }
     }
 

@@ -96,7 +96,7 @@ impl Applier {
         let failure = |operation: &ItemOperation| {
             failure(
                 operation,
-                &self.shown_to(operation, old(&operation.sort_key)),
+                &self.shown_to(operation, old(&operation.sort_key).borrowed()),
             )
         };
         let failed: Vec<_> = operations.iter().filter_map(failure).collect();
@@ -162,15 +162,16 @@ impl Applier {
 
     /// Returns `item` as `operation` sees it. An operation with the `ETag` of a value that a step of
     /// the clock has hidden still sees that value, so that a lock's holder can renew or release it.
-    fn shown_to<'i>(&self, operation: &ItemOperation, item: &'i Item<'_>) -> Item<'i> {
+    fn shown_to<'i>(&self, operation: &ItemOperation, mut item: Item<'i>) -> Item<'i> {
         if let Some(Condition::Matches(etag)) = operation.condition
             && self.now.step.gain_ms > 0
-            && let leased = self.leased(item)
-            && leased.etag() == etag
+            && self.leased(&item).etag() == etag
         {
-            return leased;
+            item.expire_leases(self.now.cluster, self.now.step);
+        } else {
+            item.expire(self.now.cluster);
         }
-        self.shown(item)
+        item
     }
 
     /// Allocates the next logical time of the shard's register. The result is above all times used
@@ -193,19 +194,16 @@ impl Applier {
         news: &mut ItemsByKey<'i>,
     ) -> Result<OperationResult, WriteError> {
         let key = &operation.sort_key;
-        let shown = self.shown_to(operation, &item);
+        // The clone borrows the same stored values as `item`, so they are not copied to be written.
+        let shown = self.shown_to(operation, item.clone());
         let refusal = |reason| WriteError::ConditionFailed(vec![failed(key, &shown, reason)]);
-        let values = || {
-            live_values(&shown)
-                .map(|value| value.clone().into_owned())
-                .collect::<Vec<_>>()
-        };
+        let values = || live_values(&shown).cloned().collect::<Vec<_>>();
         let mut result = OperationResult {
             existed: !shown.is_tombstone(),
             ..OperationResult::default()
         };
         if operation.wants_values {
-            result.values = values();
+            result.values = values().into_iter().map(Value::into_owned).collect();
         }
 
         // An action replaces the item's values, creates a job under a new key, or does both.

@@ -16,9 +16,10 @@ use std::sync::Arc;
 use troupe_base::ids::{ItemKey, NodeId, Partition, SortKey, WriterId};
 use troupe_base::knob::Knob;
 use troupe_base::limits::{
-    CONDITIONAL_ITEMS_MAX, IDEMPOTENCY_KEPT_MS, TRANSACTION_GROUP_BYTES_MAX,
+    CONDITIONAL_ITEMS_MAX, IDEMPOTENCY_KEPT_MS, PROPOSAL_COPIES_MAX, SENT_COPY_BYTES_MAX,
+    TRANSACTION_GROUP_BYTES_MAX,
 };
-use troupe_causality::{Context, Item};
+use troupe_causality::{Context, Dot, Item};
 use troupe_quorum::message::encode;
 use troupe_quorum::message::transaction::{
     Idempotency, ItemOperation, OperationResult, RequestResult, TakeKind, TakeQuery, Transaction,
@@ -26,7 +27,8 @@ use troupe_quorum::message::transaction::{
 };
 use troupe_quorum::page::weight;
 use troupe_shard::{
-    HeadScan, ItemQuery, ItemState, Quota, RangeHead, RegisterPromise, ShardLimits, WriteError,
+    HeadScan, ItemQuery, ItemState, Quota, RangeHead, RegisterPromise, ShardLimits, ValueCopy,
+    WriteError,
 };
 use troupe_store::Snapshot;
 use troupe_store::idempotency::{IdempotencyRecords, IdempotencyState, TransactionId};
@@ -195,6 +197,9 @@ pub(super) struct Evaluation {
     /// differed. A response may depend on a differing item, so that item must also be stored on a
     /// majority before the response is sent.
     pub(super) states: Vec<ItemState>,
+    /// The values in `states` that messages may omit. Empty, unless the caller sets it to the
+    /// result of [`TransactionGroup::copies`].
+    pub(super) copies: Vec<ValueCopy>,
     /// The idempotency records to store, one for each newly evaluated request that has an
     /// idempotency key and a final result.
     pub(super) recorded: IdempotencyRecords,
@@ -514,6 +519,35 @@ impl TransactionGroup {
         evaluator.conclude(results, needs_proposal)
     }
 
+    /// Returns the large values in `states` that have the same bytes as a value of the same
+    /// partition in `merged`. An item on which the replicas differ is not used as a source.
+    pub(super) fn copies(&self, merged: &MergedItems, states: &[ItemState]) -> Vec<ValueCopy> {
+        let mut sources = BTreeMap::new();
+        for ((_, key), item) in self.items.iter().zip(&merged.items) {
+            for (dot, bytes) in large_values(&item.state).filter(|_| !item.differs) {
+                sources.insert((key.partition, bytes.len(), bytes), (&key.sort_key, dot));
+            }
+        }
+        if sources.is_empty() {
+            return Vec::new();
+        }
+
+        let mut copies = Vec::new();
+        for state in states {
+            for (dot, bytes) in large_values(&state.item()) {
+                let source = sources.get(&(state.partition.hash, bytes.len(), bytes));
+                copies.extend(source.map(|&(source_sort_key, source_dot)| ValueCopy {
+                    key: state.key(),
+                    dot,
+                    source_sort_key: source_sort_key.clone(),
+                    source_dot,
+                }));
+            }
+        }
+        copies.truncate(PROPOSAL_COPIES_MAX);
+        copies
+    }
+
     /// Returns a copy of each take candidate list that is still complete, given the proposals
     /// finished up to the logical time `finished` and the replicas' reports in `merged`.
     fn current_candidates(
@@ -662,6 +696,7 @@ impl<'g> Evaluator<'g> {
         Evaluation {
             results,
             states: states.collect(),
+            copies: Vec::new(),
             recorded,
             time,
         }
@@ -825,4 +860,11 @@ impl<'g> Evaluator<'g> {
             None => Some(merged.items.get(*group.places.get(key)?)?.state.borrowed()),
         }
     }
+}
+
+/// Returns the values of `item` that are larger than [`SENT_COPY_BYTES_MAX`], with their dots.
+fn large_values<'i>(item: &'i Item<'_>) -> impl Iterator<Item = (Dot, &'i [u8])> {
+    item.siblings()
+        .filter_map(|(dot, value)| Some((dot, value.bytes()?)))
+        .filter(|(_, bytes)| bytes.len() > Knob::SentCopyBytes.or(SENT_COPY_BYTES_MAX))
 }

@@ -57,6 +57,7 @@ fn formats_of(subsystem: Subsystem) -> Vec<Format> {
         ],
         Subsystem::Merge => vec![
             binary::<shard::message::Message<'_>>("merge"),
+            binary::<Vec<shard::ValueCopy>>("merge copies"),
             binary::<shard::message::MergeAnswer>("merge answer"),
         ],
         Subsystem::Replication => vec![

@@ -186,11 +186,10 @@ fn equal_contexts_are_not_taken_for_equal_values() {
         let partition = partition.clone();
         let sort_key = SortKey::new("a").unwrap();
         States {
-            idempotency_records: Default::default(),
-            clock: Context::empty(),
             items: ItemState::new(partition, sort_key, item.encode().into())
                 .into_iter()
                 .collect(),
+            ..States::default()
         }
     };
     world.nodes[0].replica.merge(&state(&item));

@@ -144,6 +144,14 @@ pub const PROPOSAL_BYTES_MAX: usize = 16 << 20;
 /// state of a node's 1,024 shards takes at most 32 MiB when they are idle.
 pub const PROPOSAL_KEPT_BYTES_MAX: usize = 32 << 10;
 
+/// The maximum size of a value that a leader sends although the other replicas probably store the
+/// same bytes, in bytes. A larger value is omitted, which costs a round trip if a replica lacks it.
+pub const SENT_COPY_BYTES_MAX: usize = 32 << 10;
+
+/// The maximum number of values that a leader omits from one proposal because the other replicas
+/// probably store the same bytes. Further values are sent.
+pub const PROPOSAL_COPIES_MAX: usize = PROPOSAL_BYTES_MAX / SENT_COPY_BYTES_MAX;
+
 /// The maximum number of transactions queued at the leader of one shard. If exceeded, a request of
 /// the tenant with the most queued requests fails with 503 and is not applied.
 pub const CONDITIONAL_QUEUE_MAX: usize = 4096;

@@ -43,7 +43,8 @@ use troupe_base::limits::{
 use troupe_control::Revocation;
 use troupe_control::layout::ShardSet;
 use troupe_shard::{
-    LogPosition, ProposalId, Quota, Register, RegisterReply, RegisterRequest, Watched, WriteError,
+    LogPosition, ProposalId, Quota, Register, RegisterReply, RegisterRequest, ValueCopy, Watched,
+    WriteError,
 };
 
 /// A message from one node to another about replicated data.
@@ -256,6 +257,16 @@ pub enum Message<'a> {
     },
     /// Asks which commits the receiver's data contains. The response is a [`HistoryAnswer`].
     CommitHistory(Box<HistoryQuery>),
+    /// Like [`Message::Register`], but the values `copies` are empty in the request's proposal. The
+    /// response is an `Option<RegisterAnswer>`, which is `None` if the receiver could not restore
+    /// those values, and has therefore ignored the request. Sent from format version 13 on.
+    RegisterWithoutCopies {
+        /// The newest layout version that the leader knows.
+        version: u64,
+        shard: ShardIndex,
+        request: RegisterRequest,
+        copies: Vec<ValueCopy>,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -369,7 +380,8 @@ impl<'a> Message<'a> {
                 (1..=REPLICATION_BATCH_ITEMS_MAX).contains(&writes.len()),
                 "writes",
             ),
-            Message::Register { shard, request, .. } => {
+            Message::Register { shard, request, .. }
+            | Message::RegisterWithoutCopies { shard, request, .. } => {
                 within(request.is_of(*shard), "one shard's items")
             }
             Message::Resolve {

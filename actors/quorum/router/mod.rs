@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use troupe_base::clock::monotonic_now;
+use troupe_base::format::{ActiveFormat, FormatVersion};
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{HEDGE_MS, HEDGE_MS_DEFAULT, REPLICA_READ_TIMEOUT_S};
 use troupe_base::lock;
@@ -33,6 +34,7 @@ pub struct Router {
     shards: Shards,
     peers: Peers,
     layouts: CurrentLayout,
+    format: ActiveFormat,
     subscriptions: RemoteSubscriptions,
     runtime: Handle,
     counts: Mutex<ReplicaCounts>,
@@ -43,7 +45,13 @@ pub struct Router {
 impl Router {
     /// Creates the router of the local node `node`. Background tasks run on the current Tokio
     /// runtime.
-    pub fn new(node: NodeId, shards: Shards, peers: Peers, layouts: CurrentLayout) -> Router {
+    pub fn new(
+        node: NodeId,
+        shards: Shards,
+        peers: Peers,
+        layouts: CurrentLayout,
+        format: ActiveFormat,
+    ) -> Router {
         let runtime = Handle::current();
         let subscriptions = RemoteSubscriptions::new(Arc::clone(&peers), runtime.clone());
         let calls = Calls::new(shards.random());
@@ -53,6 +61,7 @@ impl Router {
             shards,
             peers,
             layouts,
+            format,
             subscriptions,
             runtime,
             counts: Mutex::default(),
@@ -74,6 +83,11 @@ impl Router {
 
     pub fn layout(&self) -> Layout {
         (self.layouts)()
+    }
+
+    /// Returns the cluster's active format version.
+    pub fn format(&self) -> FormatVersion {
+        (self.format)()
     }
 
     pub fn subscriptions(&self) -> &RemoteSubscriptions {

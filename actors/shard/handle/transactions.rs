@@ -4,16 +4,18 @@
 use super::prefetch::in_memory;
 use super::{Shards, StoredShards};
 use crate::acceptor::read_for_leader;
+use crate::copies::{self, ValueCopy};
 use crate::published::View;
 use crate::register::Register;
 use crate::request::ShardRequest;
 use crate::{
-    Acceptors, HeadScan, ProposalId, RegisterPromise, RegisterReply, RegisterRequest, States,
-    UnknownCause, WriteError,
+    Acceptors, HeadScan, ItemState, ProposalId, RegisterPromise, RegisterReply, RegisterRequest,
+    States, UnknownCause, WriteError,
 };
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::{Notify, oneshot};
-use troupe_base::ids::ShardIndex;
+use troupe_base::ids::{ItemKey, ShardIndex};
 use troupe_base::request_context::TimedWrite;
 use troupe_control::layout::Layout;
 use troupe_store::{Snapshot, StoreError, idempotency};
@@ -77,6 +79,36 @@ impl Shards {
         replied
             .try_recv()
             .map_err(|_| WriteError::Unknown(UnknownCause::Stopping))
+    }
+
+    /// Restores the values that [`RegisterRequest::without_copies`] has emptied, from this node's
+    /// rows. Returns `None` if that is not possible, so that the leader must send the values.
+    pub async fn restore_request(
+        &self,
+        mut request: RegisterRequest,
+        copies: &[ValueCopy],
+    ) -> Option<RegisterRequest> {
+        let states = request.proposed_mut()?;
+        states.items = self.restore_copies(&states.items, copies).await?;
+        Some(request)
+    }
+
+    /// Loads the sources of `copies` into memory, and calls [`copies::restore`] on a snapshot.
+    pub(crate) async fn restore_copies(
+        &self,
+        items: &[ItemState],
+        copies: &[ValueCopy],
+    ) -> Option<Vec<ItemState>> {
+        let fetch = self.fetch(
+            || copies.iter().map(ValueCopy::source_key).collect(),
+            |keys: &BTreeSet<ItemKey>, snapshot| {
+                for key in keys {
+                    let _ = snapshot.stored_item(key);
+                }
+            },
+        );
+        fetch.done().await.ok()?;
+        copies::restore(items, copies, &self.store().snapshot().ok()?)
     }
 
     /// The fast path for a `Prepare` that only reads, under a ballot that is already durably

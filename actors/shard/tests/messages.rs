@@ -1,7 +1,8 @@
 //! Tests that the wire format of merges is stable, and that malformed messages are rejected.
 
 use super::*;
-use crate::message::{MalformedMerge, MergeAnswer, MergeRequest};
+use crate::message::{MalformedMerge, MergeAnswer, MergeRequest, MergedProposal};
+use crate::{ProposalId, ValueCopy};
 use bytes::Bytes;
 use proptest::prelude::*;
 use troupe_base::ids::WriterId;
@@ -74,9 +75,47 @@ fn the_bytes_of_a_merge_never_change() {
             shard: index(),
             states,
             omitted: None,
-            proposal: None
+            proposal: None,
+            copies: Vec::new()
         }])
     );
+}
+
+#[test]
+fn a_merge_names_its_copies_in_place_of_their_bytes() {
+    let dot = |time| Dot {
+        writer: WriterId(5),
+        time,
+    };
+    let with_value = |bytes: &[u8]| {
+        let mut item = Item::empty();
+        item.write(dot(3), &Context::empty(), Value::Bytes(bytes.into()));
+        states(vec![state("k", &item.encode())])
+    };
+    let mut proposed = with_value(b"a large value");
+    let key = proposed.items[0].key();
+    proposed.copies.push(ValueCopy {
+        key: key.clone(),
+        dot: dot(3),
+        source_sort_key: SortKey::new("j").unwrap(),
+        source_dot: dot(2),
+    });
+    let proposal = MergedProposal {
+        id: ProposalId::default(),
+        is_omitted: false,
+    };
+
+    let body = MergeRequest::encode_short(index(), &proposed, None, Some((proposal, &proposed)));
+    let copies = format!("ff7f01{}016b0503016a0502", hex::encode(key.partition.0));
+    assert!(hex::encode(&body).starts_with(&format!("{copies}9c07")));
+    let expected = MergeRequest {
+        shard: index(),
+        states: with_value(b""),
+        omitted: None,
+        proposal: Some(proposal),
+        copies: proposed.copies,
+    };
+    assert_eq!(MergeRequest::decode(&body.into()), Ok(vec![expected]));
 }
 
 #[test]
@@ -156,6 +195,7 @@ fn merges_that_share_a_message_are_decoded_in_order_and_limited_in_number() {
         states: states(vec![state(key, &[0])]),
         omitted: None,
         proposal: None,
+        copies: Vec::new(),
     };
     let encoded = |merge: &MergeRequest| MergeRequest::encode(merge.shard, &merge.states);
     let merges = vec![merge("a"), merge("b"), merge("a")];
@@ -204,7 +244,7 @@ proptest! {
     fn a_merge_is_read_as_it_was_written(keys in prop::collection::vec("\\PC{1,9}", 0..9)) {
         let states = states(keys.iter().map(|key| state(key, &[0])).collect());
         let body = Bytes::from(MergeRequest::encode(index(), &states));
-        prop_assert_eq!(MergeRequest::decode(&body), Ok(vec![MergeRequest { shard: index(), states, omitted: None, proposal: None }]));
+        prop_assert_eq!(MergeRequest::decode(&body), Ok(vec![MergeRequest { shard: index(), states, omitted: None, proposal: None, copies: Vec::new() }]));
     }
 
     #[test]

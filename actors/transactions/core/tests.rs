@@ -44,6 +44,7 @@ fn plan(nodes: u8) -> DecisionPlan {
         leader: 1,
         limits,
         may_offer: false,
+        may_omit_copies: true,
     }
 }
 

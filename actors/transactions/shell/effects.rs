@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::REGISTER_TIMEOUT_S;
 use troupe_control::layout::Layout;
-use troupe_quorum::message::{Message, RegisterAnswer};
+use troupe_quorum::message::{Message, RegisterAnswer, decode};
 use troupe_quorum::router::Router;
 use troupe_shard::{
     Acceptors, Register, RegisterReply, RegisterRequest, States, UnknownCause, WriteError,
@@ -42,19 +42,55 @@ impl<'r> EffectRunner<'r> {
         })
     }
 
+    /// Sends `request` to the peer `node`, without the copies in its proposal. If the peer cannot
+    /// restore them, sends the whole request, and reports only the reply to that.
     pub(super) fn ask_peer(
         self,
         phase: PhaseId,
         node: NodeId,
         request: RegisterRequest,
     ) -> BoxFuture<'r, Event> {
+        let timeout = Duration::from_secs(REGISTER_TIMEOUT_S);
+        let Some((short, copies)) = request.without_copies() else {
+            return self.ask_peer_in_full(phase, node, request, timeout);
+        };
+
+        let message = Message::RegisterWithoutCopies {
+            version: self.layout.version().number,
+            shard: self.shard,
+            request: short,
+            copies,
+        };
+        let began = Instant::now();
+        let answer = self.router.ask_within(node, &message, timeout);
+
+        Box::pin(async move {
+            let reply = match answer.await.map(|body| decode(&body)) {
+                Ok(Ok(Some(RegisterAnswer(reply)))) => reply,
+                // The peer has ignored the request, so it does not process the request twice.
+                Ok(Ok(None)) => {
+                    let time_left = timeout.saturating_sub(began.elapsed());
+                    return self.ask_peer_in_full(phase, node, request, time_left).await;
+                }
+                Ok(Err(_)) | Err(_) => Err(WriteError::Unknown(UnknownCause::Remote)),
+            };
+            Event::Replied { phase, node, reply }
+        })
+    }
+
+    fn ask_peer_in_full(
+        self,
+        phase: PhaseId,
+        node: NodeId,
+        request: RegisterRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'r, Event> {
         let message = Message::Register {
             version: self.layout.version().number,
             shard: self.shard,
             request,
         };
-        let deadline = Duration::from_secs(REGISTER_TIMEOUT_S);
-        let answer = self.router.ask_within(node, &message, deadline);
+        let answer = self.router.ask_within(node, &message, timeout);
 
         Box::pin(async move {
             let reply = match answer.await.map(|body| RegisterAnswer::decode(&body)) {

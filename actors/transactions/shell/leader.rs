@@ -27,7 +27,7 @@ use troupe_control::layout::Layout;
 use troupe_quorum::message::transaction::{RequestResult, Resolution};
 use troupe_quorum::router::Router;
 use troupe_quorum::write::core::write_plan;
-use troupe_shard::{Proposal, RegisterReply, RegisterRequest, WriteError};
+use troupe_shard::{Proposal, RegisterReply, RegisterRequest, ValueCopy, WriteError};
 
 const ROLE_CHECK: Duration = Duration::from_millis(STALL_CHECK_MS);
 
@@ -427,6 +427,7 @@ impl Leader {
             leader,
             limits: shards.limits(),
             may_offer,
+            may_omit_copies: ValueCopy::may_be_omitted(self.router.format()),
         })
     }
 

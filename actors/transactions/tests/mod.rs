@@ -42,6 +42,7 @@ fn stall_in_a_backoff(
         leader: 1,
         limits: ShardLimits::default(),
         may_offer: false,
+        may_omit_copies: true,
     };
     let create = ItemOperation {
         sort_key: SortKey::new("key").unwrap(),

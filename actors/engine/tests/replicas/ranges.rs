@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
+use troupe_base::format::SUPPORTED;
 use troupe_base::ids::{ItemKey, NodeId, SortKey};
 use troupe_base::limits::{PAGE_ITEMS_MAX, PAGE_SIBLINGS_MAX};
 use troupe_causality::{Context, Item, Value};
@@ -76,7 +77,13 @@ async fn refuse_the_repair(cluster: &Cluster, at: usize) {
     let layout = cluster.layout.clone();
     let peers = cluster.network.node(node.id);
     let layouts = Arc::new(move || layout.clone());
-    let (_, service) = Replicas::new(node.id, node.shards.clone(), peers, layouts);
+    let (_, service) = Replicas::new(
+        node.id,
+        node.shards.clone(),
+        peers,
+        layouts,
+        Arc::new(|| SUPPORTED.newest),
+    );
     cluster.network.start(
         node.id,
         2,

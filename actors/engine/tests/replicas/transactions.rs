@@ -10,11 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use troupe_base::clock::wall_now;
-use troupe_base::limits::{IDEMPOTENCY_KEPT_MS, IDEMPOTENCY_PURGE_INTERVAL_S, TAKE_ITEMS_MAX};
+use troupe_base::limits::{
+    IDEMPOTENCY_KEPT_MS, IDEMPOTENCY_PURGE_INTERVAL_S, SENT_COPY_BYTES_MAX, TAKE_ITEMS_MAX,
+};
 use troupe_base::request_context::for_tenant;
 use troupe_base::tenant::Tenant;
 use troupe_causality::{Context, Expiry, Value};
-use troupe_in_memory_cluster::{Cluster, partition};
+use troupe_in_memory_cluster::{Cluster, partition, texts};
 use troupe_quorum::message::transaction::{
     Idempotency, ItemAction, ItemOperation, JobKey, OperationResult, RequestResult, RequeueReason,
     TakeKind, TakeQuery, Transaction, TransactionBody,
@@ -233,6 +235,55 @@ fn a_touch_keeps_all_siblings_a_set_replaces_them_and_neither_a_touch_nor_a_dele
             ))
             .await;
         assert_eq!(cluster.apply(get("k")).await.values, [value("c")]);
+    });
+}
+
+#[test]
+fn a_large_value_that_is_touched_or_leased_is_sent_only_to_a_replica_that_lacks_it() {
+    simulate(3, async |cluster| {
+        let text = "v".repeat(2 * SENT_COPY_BYTES_MAX);
+        let leader = cluster.leaders()[0];
+        let expiry = Expiry::at_ms(wall_now().0 + 500_000);
+        let touch =
+            || TransactionBody::Operations(vec![operation("k", Some(ItemAction::Touch(expiry)))]);
+
+        // Returns how often the value was sent. Its copy in the response stays at the leader.
+        let values_sent = async |body| {
+            let before = cluster.network.traffic().bytes;
+            let request = Transaction {
+                answer_bytes_max: usize::MAX,
+                ..transaction(body)
+            };
+            let results = cluster.send(leader, &request).await;
+            let result = results.expect("a majority is up").remove(0);
+            sleep(Duration::from_millis(200)).await;
+            let sent = (cluster.network.traffic().bytes - before) / text.len() as u64;
+
+            let key = result.sort_key.as_ref().map_or("k", |key| key.as_str());
+            for at in cluster.leaders() {
+                let item = cluster.held_of(at, "pk", key);
+                assert_eq!(item.etag(), result.item_version.etag, "node {at}");
+                assert!(texts(&item) == [text.as_str()], "node {at}");
+            }
+            sent
+        };
+
+        let set = operation("k", Some(ItemAction::Set(value(&text))));
+        assert_eq!(values_sent(TransactionBody::Operations(vec![set])).await, 2);
+        assert_eq!(values_sent(touch()).await, 0);
+
+        // Neither the acceptor nor the third replica has the value that is touched.
+        let context = cluster.held_of(leader, "pk", "k").token_context();
+        cluster.write_only_at(leader, "k", context, &text).await;
+        assert_eq!(values_sent(touch()).await, 2);
+
+        let job = ItemAction::Enqueue {
+            value: value(&text),
+            delay_ms: 0,
+        };
+        let enqueue = TransactionBody::Operations(vec![operation("job", Some(job))]);
+        assert_eq!(values_sent(enqueue).await, 2);
+        assert_eq!(values_sent(lease(false)).await, 0);
     });
 }
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
+use troupe_base::format::SUPPORTED;
 use troupe_base::ids::NodeId;
 use troupe_causality::{Context, Value};
 use troupe_data_plane::Replicas;
@@ -71,7 +72,13 @@ async fn cluster_with_a_reversing_replica(faulty: usize) -> Cluster {
     let layout = cluster.layout.clone();
     let peers = cluster.network.node(node.id);
     let layouts = Arc::new(move || layout.clone());
-    let (_, service) = Replicas::new(node.id, node.shards.clone(), peers, layouts);
+    let (_, service) = Replicas::new(
+        node.id,
+        node.shards.clone(),
+        peers,
+        layouts,
+        Arc::new(|| SUPPORTED.newest),
+    );
     let service = Arc::new(Reversing(Arc::new(service)));
     let services = Services::default().with(Subsystem::Replication, service);
     cluster.network.start(node.id, 2, services);

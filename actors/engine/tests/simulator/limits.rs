@@ -27,7 +27,7 @@ const STEPS: &[&[(Knob, usize)]] = &[
     &[(Knob::MergeBulkBytes, 200)],
     &[(Knob::NamedWriters, 1)],
     &[(Knob::PageItems, 2)],
-    &[(Knob::ProposalKeptBytes, 1000)],
+    &[(Knob::ProposalKeptBytes, 1000), (Knob::SentCopyBytes, 0)],
     &[(Knob::ShardYieldMessages, 1)],
     &[(Knob::TombstoneStepRows, 2)],
     &[(Knob::WatchIdIntervalBytes, 1)],

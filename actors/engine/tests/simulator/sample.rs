@@ -43,6 +43,8 @@ const SAMPLE: &[&str] = &[
     // Reads that fail, and the salvage of the store.
     "--nodes 3 --workload Notes --only UnreadableRows,LinkDropout --search 3",
     "--nodes 3 --workload Transfers --only UnreadableRows,Crash --search 2",
+    // Proposals that omit values which a replica may lack.
+    "--nodes 3 --workload Locks --only LinkDropout,Crash --limits tiny --pace busy --search 3",
 ];
 
 #[test]

@@ -36,6 +36,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use troupe_base::clock::{simulate_clocks, wall_now};
 use troupe_base::cluster_time::ClusterClock;
+use troupe_base::format::SUPPORTED;
 use troupe_base::ids::{BucketId, NodeId, Partition, PartitionKey, SortKey};
 use troupe_base::job::Stop;
 use troupe_base::limits::{PAGE_ITEMS_MAX, VALUE_BYTES_MAX_DEFAULT, *};
@@ -88,6 +89,7 @@ impl Scene {
             shards,
             peers,
             Arc::new(move || source.snapshot().layout.clone()),
+            Arc::new(|| SUPPORTED.newest),
         );
         let stopping = Stop::default();
         let Budgets { requests, answers } = Budgets::default();
@@ -135,8 +137,13 @@ impl Scene {
 
             let merges = MergeServer::new(shards.clone(), Arc::new(|_| true));
             let layout = layout.clone();
-            let (replicas, reads) =
-                Replicas::new(node, shards, peers, Arc::new(move || layout.clone()));
+            let (replicas, reads) = Replicas::new(
+                node,
+                shards,
+                peers,
+                Arc::new(move || layout.clone()),
+                Arc::new(|| SUPPORTED.newest),
+            );
             let services = Services::default().with(Subsystem::Merge, Arc::new(merges));
             network.start(
                 node,
@@ -166,7 +173,13 @@ impl Scene {
         let peers: Peers = network.node(NODE);
         let (shards, _) = start_shards(NODE, &peers);
         let layout = held_by(&[leader]);
-        let (replicas, _) = Replicas::new(NODE, shards, peers, Arc::new(move || layout.clone()));
+        let (replicas, _) = Replicas::new(
+            NODE,
+            shards,
+            peers,
+            Arc::new(move || layout.clone()),
+            Arc::new(|| SUPPORTED.newest),
+        );
         Scene {
             service: Service {
                 replicas,

@@ -87,7 +87,7 @@ pub(super) async fn enqueue(client: &Client) -> Served {
         .insert((name.clone(), 1), run.now_ms() + delay_ms);
 
     let action = ItemAction::Enqueue {
-        value: Value::Bytes(vec![1].into()),
+        value: Value::Bytes(name.clone().into_bytes().into()),
         delay_ms,
     };
     let body = TransactionBody::Operations(vec![operation(&name, action)]);
@@ -133,6 +133,10 @@ pub(super) async fn work(client: &Client) -> Served {
         let job = JobKey::parse(key.as_str()).expect("a lease takes only jobs");
         let name = job.name.to_owned();
         run.note(format_args!("takes {job}"));
+        if taken.values != [Value::Bytes(name.as_bytes().into())] {
+            let values = &taken.values;
+            run.fail(Promise::JobsAreDone, format_args!("{job} has {values:?}"));
+        }
         let is_new_lease = queue
             .borrow_mut()
             .leases

@@ -28,6 +28,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use tokio::task::{JoinHandle, spawn_local};
 use troupe_base::clock::{WallMs, simulate_clocks, wall_now};
 use troupe_base::cluster_time::ClusterClock;
+use troupe_base::format::SUPPORTED;
 use troupe_base::ids::NodeId;
 use troupe_base::process::{self, ProcessState};
 use troupe_causality::Timeline;
@@ -150,7 +151,13 @@ impl Node {
         let peers = environment.network.node(self.id);
         let layout = environment.layout.clone();
         let layout = Arc::new(move || layout.clone());
-        let (replicas, reads) = Replicas::new(self.id, self.shards.clone(), peers, layout);
+        let (replicas, reads) = Replicas::new(
+            self.id,
+            self.shards.clone(),
+            peers,
+            layout,
+            Arc::new(|| SUPPORTED.newest),
+        );
         let merges = MergeServer::new(self.shards.clone(), Arc::new(|_| true));
         let services = Services::default()
             .with(Subsystem::Merge, Arc::new(merges))

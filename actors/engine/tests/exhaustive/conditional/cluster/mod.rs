@@ -646,6 +646,7 @@ impl Cluster {
             leader,
             limits,
             may_offer,
+            may_omit_copies: false,
         };
         let requests = racer.wish.requests(number, &self.nodes[racer.node]);
         let (decision, effects) = Decision::start(self.nodes[racer.node].term, plan, requests);
@@ -810,6 +811,7 @@ impl Cluster {
             leader: number as u64,
             limits: ShardLimits::default(),
             may_offer: false,
+            may_omit_copies: false,
         };
         let (decision, effects) = Decision::resolve(self.nodes[at].term, plan, register);
         self.node(at).deciding = Some((number, decision));
