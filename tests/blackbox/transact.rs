@@ -3,7 +3,9 @@
 use crate::prefixes::Tenants;
 use serde_json::{Value, json};
 use troupe_harness::admin::WRITE;
-use troupe_harness::{Client, Request, Response, base64, check_error, now_s, shared_node, unique};
+use troupe_harness::{
+    Client, Request, Response, Signing, base64, check_error, now_s, shared_node, unique,
+};
 
 /// A moment in the year 3000.
 const FAR: f64 = 32_503_680_000.125;
@@ -103,6 +105,48 @@ fn each_operation_has_a_result_that_agrees_with_a_later_read() {
         (&kept["vExpires"], kept.get("expires")),
         (&json!([FAR]), None)
     );
+}
+
+#[test]
+fn attached_values_are_stored_once_and_only_with_their_exact_lengths() {
+    let node = shared_node();
+    let client = node.client();
+    let pk = unique("attached");
+    let ops = json!([
+        { "sk": "a", "set": 3 },
+        { "sk": "b", "set": base64("inline") },
+        { "sk": "empty", "set": 0 },
+        { "sk": "job", "enqueue": 2 },
+    ]);
+    let json = json!({ "id": id_at(now_s()), "ops": ops }).to_string();
+    let request = |attached: &str| {
+        let request = client.request("POST", Some(&pk), &[("transact", "")]);
+        request.with_body(format!("{json}{attached}"))
+    };
+
+    for wrong in ["", "\0", "\0a\0{j", "\0a\0{jkl", "a\0{jk"] {
+        client.call(request(wrong)).expect(400);
+        client.get(&pk, "b").expect(404);
+    }
+
+    let results = client.call(request("\0a\0{jk")).expect(200).json();
+    let job = results["results"][3]["sk"].as_str().unwrap();
+    for (sk, value) in [("a", "a\0{"), ("b", "inline"), ("empty", ""), (job, "jk")] {
+        assert!(client.read(&pk, sk).holds(&[Some(value)]), "{sk}");
+    }
+
+    // A retry is recognised whether or not its signature states the hash of its body.
+    for (covers_body, states_payload) in [(true, true), (true, false), (false, true)] {
+        let signing = Signing {
+            covers_body,
+            states_payload,
+            ..Signing::default()
+        };
+        let retry = client.credentials.sign_as(request("\0a\0{jk"), &signing);
+        assert_eq!(client.exchange(&retry).expect(200).json(), results);
+    }
+    let other = client.call(request("\0a\0{jK")).expect(400);
+    assert_eq!(other.json()["code"], "IdempotencyKeyReused");
 }
 
 #[test]

@@ -83,7 +83,7 @@ fn check_transact(key: &str, body: &[u8], reserved: usize, tokens: &TokenKey) {
     let grant = &grant();
     let parse = |partition| {
         let now = ClusterTime::default();
-        parse_transact(body, grant, partition, VALUE_BYTES_MAX_DEFAULT, now)
+        parse_transact(body, None, grant, partition, VALUE_BYTES_MAX_DEFAULT, now)
     };
     let Some(transaction) = accepted(grant.partition(key).and_then(parse)) else {
         return;

@@ -4,6 +4,7 @@
 //! write the response. The parsers of the first step are public, pure functions.
 
 pub(crate) mod accept;
+mod attached;
 mod delete_batch;
 pub(super) mod expiry;
 mod garage_tokens;

@@ -4,6 +4,7 @@
 //! it that a response or an error repeats. The fuzz target `body` checks this. Stored data in a
 //! response is charged to the [`ResponseBudget`](crate::http::ResponseBudget) instead.
 
+use super::attached::AttachedValues;
 use crate::call::{BodyKind, Call};
 use crate::http::json::string_bytes;
 use crate::http::limits::{BATCH_ITEMS_MAX, BATCH_QUERIES_MAX, ELEMENT_BYTES};
@@ -15,7 +16,8 @@ use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, SORT_KEY_BYTES_MAX};
 pub fn bytes_to_reserve(call: Call, partition_key: &str, body: &[u8]) -> usize {
     // Every element starts with a brace, so the braces bound their number. The parser reads one
     // element beyond the limit.
-    let elements = |max: usize| memchr_iter(b'{', body).count().min(max + 1);
+    let (json, _) = AttachedValues::split(body);
+    let elements = |max: usize| memchr_iter(b'{', json).count().min(max + 1);
 
     match call.properties().body {
         // The response replaces the body and the parsed items in memory, and is no larger than both

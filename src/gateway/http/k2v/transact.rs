@@ -1,12 +1,12 @@
 //! Transact: atomically reads, checks and changes items of one partition. The required permissions
 //! depend on the operations.
 
+use super::attached::{AttachedValues, RawValue};
 use super::expiry::{push_expiry, requested_expiry};
 use super::idempotency_key::idempotency;
 use super::item_json::push_live_values;
 use super::item_version::ItemVersion;
 use super::request::{List, Nullable, Text, null_is_false, parse};
-use super::rules::decoded_value;
 use super::seconds::{Seconds, SecondsOrNever};
 use super::service::{Admitted, CallResult, Service, json_ok};
 use super::transactor::{transaction_of, with_failed_items};
@@ -16,6 +16,7 @@ use crate::http::grant::Grant;
 use crate::http::json::{push_bool, push_list, push_number, push_string};
 use crate::http::preconditions::parse_condition;
 use crate::http::response_budget::attach_share_if_any;
+use crate::http::sigv4::BodyHash;
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,8 +46,9 @@ pub(super) async fn serve(
         .partition(request.target.partition_key.as_deref().unwrap_or_default())?;
     let bytes_max = service.value_bytes_max;
     let now = service.replicas.time().now();
+    let hash = BodyHash::stated(request.head.headers);
     let mut transaction = request
-        .parse(move |body, grant| parse_transact(body, grant, partition, bytes_max, now))
+        .parse(move |body, grant| parse_transact(body, hash, grant, partition, bytes_max, now))
         .await?;
 
     // Only the operations tell which permissions the request needs.
@@ -105,17 +107,17 @@ pub(super) struct RawOperation<'b> {
     condition: Option<Text<'b>>,
     #[serde(default, deserialize_with = "null_is_false")]
     get: bool,
-    /// The value to write, in base64. `null` is rejected, because it deletes the item in an
-    /// InsertBatch but would do nothing here.
+    /// The value to write. `null` is rejected, because it deletes the item in an InsertBatch but
+    /// would do nothing here.
     #[serde(borrow, default)]
-    set: Nullable<Text<'b>>,
+    set: Nullable<RawValue<'b>>,
     #[serde(default, deserialize_with = "null_is_false")]
     delete: bool,
     add: Option<i64>,
     #[serde(default, deserialize_with = "null_is_false")]
     touch: bool,
     #[serde(borrow, default)]
-    enqueue: Option<Text<'b>>,
+    enqueue: Option<RawValue<'b>>,
     #[serde(default, deserialize_with = "null_is_false")]
     requeue: bool,
     min: Option<i64>,
@@ -127,14 +129,19 @@ pub(super) struct RawOperation<'b> {
 }
 
 /// Parses and validates the body of a Transact request. TTLs are counted from `now`.
+///
+/// `hash` is the verified hash of the HTTP request's body, if it is known. It is used only if `body`
+/// has attached values, which a pipeline's entry cannot have.
 pub fn parse_transact(
     body: &[u8],
+    hash: Option<BodyHash>,
     grant: &Grant,
     partition: Partition,
     value_bytes_max: usize,
     now: ClusterTime,
 ) -> Result<Arc<Transaction>, ApiError> {
-    let RawTransaction { id, ops: List(ops) } = parse(body)?;
+    let (json, mut attached) = AttachedValues::split(body);
+    let RawTransaction { id, ops: List(ops) } = parse(json)?;
     if ops.is_empty() {
         return Err(ApiError::Transaction {
             rule: "have an operation in 'ops'",
@@ -153,10 +160,11 @@ pub fn parse_transact(
     }
 
     let operations = ops.iter().enumerate().map(|(at, raw)| {
-        raw.validate(value_bytes_max, now)
+        raw.validate(&mut attached, value_bytes_max, now)
             .map_err(|cause| cause.in_element(at, ops.len()))
     });
     let operations = operations.collect::<Result<Vec<_>, _>>()?;
+    attached.check_all_taken()?;
 
     // A read-only transaction is safe to retry, so it needs no idempotency record.
     let id = id.as_ref().filter(|_| {
@@ -164,18 +172,22 @@ pub fn parse_transact(
             .iter()
             .any(|operation| operation.action.is_some())
     });
-    let once = idempotency(
-        id.map(|id| &*id.0),
-        grant.key(),
-        partition.hash,
-        &[b"Transact", body],
-    )?;
+
+    // A body with attached values is large, so its fingerprint reuses the hash from the signature.
+    let has_attached = json.len() < body.len();
+    let hash = (has_attached && id.is_some()).then(|| hash.unwrap_or_else(|| BodyHash::of(body)));
+    let content: [&[u8]; 2] = match &hash {
+        Some(hash) => [b"Transact with attached values", hash.as_bytes()],
+        None => [b"Transact", body],
+    };
+    let once = idempotency(id.map(|id| &*id.0), grant.key(), partition.hash, &content)?;
     Ok(transaction_of(partition, once, operations))
 }
 
 impl RawOperation<'_> {
     fn validate(
         &self,
+        attached: &mut AttachedValues<'_>,
         value_bytes_max: usize,
         now: ClusterTime,
     ) -> Result<ItemOperation, ApiError> {
@@ -190,7 +202,7 @@ impl RawOperation<'_> {
                 .map(|text| parse_condition(&text.0))
                 .transpose()?,
             wants_values: self.get,
-            action: self.action(value_bytes_max, now)?,
+            action: self.action(attached, value_bytes_max, now)?,
         })
     }
 
@@ -266,6 +278,7 @@ impl RawOperation<'_> {
 
     fn action(
         &self,
+        attached: &mut AttachedValues<'_>,
         value_bytes_max: usize,
         now: ClusterTime,
     ) -> Result<Option<ItemAction>, ApiError> {
@@ -279,12 +292,12 @@ impl RawOperation<'_> {
             now.latest?;
         }
 
-        let value = |base64: &Text<'_>| decoded_value(&base64.0, expiry, value_bytes_max);
+        let mut value = |raw| attached.resolve(raw, expiry, value_bytes_max);
         Ok(Some(match self {
             Self {
-                set: Nullable::Given(base64),
+                set: Nullable::Given(raw),
                 ..
-            } => ItemAction::Set(value(base64)?),
+            } => ItemAction::Set(value(raw)?),
             Self { delete: true, .. } => ItemAction::Set(Value::Tombstone),
             &Self {
                 add: Some(amount),
@@ -308,10 +321,9 @@ impl RawOperation<'_> {
                 });
             }
             Self {
-                enqueue: Some(base64),
-                ..
+                enqueue: Some(raw), ..
             } => ItemAction::Enqueue {
-                value: value(base64)?,
+                value: value(raw)?,
                 delay_ms,
             },
             Self {

@@ -2,6 +2,7 @@
 
 use super::encode::hex_32;
 use super::error::SigV4Error;
+use actix_web::http::header::HeaderMap;
 use ring::digest;
 use std::sync::LazyLock;
 
@@ -22,6 +23,17 @@ impl BodyHash {
         } else {
             bytes_of(hashing(body).finish())
         })
+    }
+
+    /// Returns the hash in the header `x-amz-content-sha256`, if there is one. A request is
+    /// admitted only if its body has this hash.
+    pub(crate) fn stated(headers: &HeaderMap) -> Option<BodyHash> {
+        let text = headers.get("x-amz-content-sha256")?.as_bytes();
+        hex_32(text.trim_ascii()).map(BodyHash)
+    }
+
+    pub(crate) fn as_bytes(&self) -> &[u8] {
+        &self.0
     }
 }
 
