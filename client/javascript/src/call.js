@@ -1,5 +1,5 @@
 // A call is a plain object that describes one request. Its `safety` determines whether it is
-// retried, and which error a failure is reported as. Its `body` is a string.
+// retried, and which error a failure is reported as. Its `body` is a string or bytes.
 
 import { isName } from './arguments.js'
 import { asciiBytes, utf8, utf8Length } from './encoding.js'
@@ -104,6 +104,7 @@ export function search(queries, signal) {
  * only in its idempotency key.
  */
 export function bodyBytes(call) {
+  if (call.body instanceof Uint8Array) return call.body.length
   return call.body ? (call.bodyBytes ??= utf8Length(call.body)) : 0
 }
 
@@ -112,7 +113,7 @@ export function bodyBytes(call) {
  * encoded only once.
  */
 export function payloadOf(call) {
-  if (!uploadMs(call)) return call.body
+  if (!uploadMs(call) || call.body instanceof Uint8Array) return call.body
   return bodyBytes(call) === call.body.length ? asciiBytes(call.body) : utf8(call.body)
 }
 

@@ -20,6 +20,11 @@ export const UPLOAD_WINDOW_BYTES_MIN = 128 << 10
  * round trip, so twice this time must be well below the timeout of a first attempt.
  */
 export const UPLOAD_TARGET_MS = 4_000
+/**
+ * The maximum size of a value that a transaction sends in base64. A larger value is attached to the
+ * JSON as raw bytes, and its call is not pipelined.
+ */
+export const BASE64_VALUE_BYTES_MAX = 32 << 10
 /** The timeout for probing whether an endpoint is up. It is long enough to survive one lost SYN. */
 export const PROBE_TIMEOUT_MS = 3_000
 /**

@@ -3,11 +3,15 @@
 import { ACTIONS, checked, checkKey, DELETE, ENTRY, OPERATION } from './arguments.js'
 import { Throttle } from './attempts.js'
 import { identified, IDENTIFIED_WRITE, READ, RETRYABLE_WRITE, SINGLE_WRITE } from './call.js'
+import { asciiBytes, joinBytes, toBase64, utf8 } from './encoding.js'
 import { InvalidRequest } from './errors.js'
 import { BACKOFF_MS, PAGE_SIZE, REQUEST_WAIT_MAX_MS, STOP_GRACE_MS } from './limits.js'
 import { Wait } from './outage.js'
 import { backoff, clamp, roundSeconds, within } from './time.js'
-import { Content, encodeExpiry, encodeValue } from './values.js'
+import { Content, encodeExpiry, encodeUnlessLarge, encodeValue } from './values.js'
+
+/** Spaces at the start of a body with attached values, which leave room for `{"id":"…",`. */
+const ROOM_FOR_ID = ' '.repeat(64)
 
 /**
  * Writes `entries` with an InsertBatch request, and returns their versions. InsertBatch is used
@@ -42,12 +46,14 @@ export function write(caller, entries, signal) {
  */
 export function transact(caller, partitionKey, operations, options) {
   if (!operations.length) return []
-  const ops = operations.map(encodeOperation)
+  const attached = []
+  const ops = operations.map((operation) => encodeOperation(operation, attached))
   const gets = operations.map(({ get }) => get)
   const sumTypes = operations.map(({ add }) => (typeof add === 'bigint' ? BigInt : Number))
   const writes = operations.some((operation) => ACTIONS.some((action) => action in operation))
 
-  return caller.call(transactCall(partitionKey, ops, writes, options), ({ text }) => {
+  const call = transactCall(partitionKey, ops, attached, writes, options)
+  return caller.call(call, ({ text }) => {
     // The pattern cannot match inside a key, where quotes are escaped.
     const { results } = JSON.parse(text.replace(/"sum":\s*(-?\d+)/g, '"sum":"$1"'))
     if (results.length !== gets.length) {
@@ -76,22 +82,49 @@ export function transact(caller, partitionKey, operations, options) {
  * transaction, which can be pipelined, and whose URL does not change with the idempotency key.
  */
 export function writeIf(caller, { pk, v, ...fields }, signal) {
-  const action = v === null ? { delete: true } : { set: `"${v}"` }
+  const attached = []
+  const action = v === null ? { delete: true } : { set: valueField(v, attached) }
   const op = stringifyWith({ ...fields, ...action }, ['set'])
-  return caller.call(transactCall(pk, [op], true, { signal }), ({ text }) => {
+  return caller.call(transactCall(pk, [op], attached, true, { signal }), ({ text }) => {
     const [{ ct, etag }] = JSON.parse(text).results
     return { token: ct, etag }
   })
 }
 
-/** Builds the call for a Transact request. Each element of `ops` is the JSON of an operation. */
-function transactCall(partitionKey, ops, writes, options) {
+/**
+ * Builds the call for a Transact request. Each element of `ops` is the JSON of an operation, and
+ * `attached` contains the bytes of their large values.
+ */
+function transactCall(partitionKey, ops, attached, writes, options) {
   const field = `"ops":[${ops.join(',')}]`
   const content = writes
-    ? identified((id) => ({ body: `{"id":"${id}",${field}}` }))
+    ? identified(transactBody(field, attached))
     : { safety: READ, body: `{${field}}` }
   const query = { transact: '' }
-  return { method: 'POST', partitionKey, query, mayShare: true, ...content, ...options }
+  return { method: 'POST', partitionKey, query, mayShare: !attached.length, ...content, ...options }
+}
+
+/** Returns the argument of `identified` for a transaction that writes. */
+function transactBody(field, attached) {
+  if (!attached.length) return (id) => ({ body: `{"id":"${id}",${field}}` })
+
+  // Copy the values now, because the application may change them. Write each idempotency key into
+  // the same body, so that the values are not copied again.
+  const body = joinBytes([utf8(`${ROOM_FOR_ID}${field}}\0`), ...attached])
+  return (id) => {
+    body.set(asciiBytes(`{"id":"${id}",`.padEnd(ROOM_FOR_ID.length)))
+    return { body }
+  }
+}
+
+/**
+ * Returns the JSON for a result of `encodeUnlessLarge` in an operation: its base64, or else its
+ * length, in which case the bytes are added to `attached`.
+ */
+function valueField(encoded, attached) {
+  if (typeof encoded === 'string') return `"${encoded}"`
+  attached.push(encoded)
+  return encoded.length
 }
 
 /** Applies one operation that renews or ends a lease, and returns its result. */
@@ -211,9 +244,9 @@ export function batchEntry(write) {
 
 /**
  * Validates an operation, and converts it to its JSON in a Transact request. Most invalid
- * combinations of fields are left for the server to reject.
+ * combinations of fields are left for the server to reject. Adds a large value to `attached`.
  */
-function encodeOperation(operation) {
+function encodeOperation(operation, attached) {
   const { sortKey, condition, expiresIn, expiresAt, ...fields } = checked(
     'an operation',
     operation,
@@ -237,13 +270,16 @@ function encodeOperation(operation) {
     op.max ??= Number.MAX_SAFE_INTEGER
   }
   for (const name of ['add', 'min', 'max']) if (name in op) op[name] = String(op[name])
-  for (const name of ['set', 'enqueue']) if (name in op) op[name] = `"${encodeValue(op[name])}"`
+  for (const name of ['set', 'enqueue']) {
+    if (name in op) op[name] = valueField(encodeUnlessLarge(op[name]), attached)
+  }
   return stringifyWith(op, ['add', 'min', 'max', 'set', 'enqueue'])
 }
 
-/** Converts an entry of an InsertBatch request to JSON. */
+/** Converts an entry of an InsertBatch request to JSON. Its `v` is base64, bytes or null. */
 function encodeEntry(entry) {
-  return stringifyWith({ ...entry, v: entry.v === null ? 'null' : `"${entry.v}"` }, ['v'])
+  const v = entry.v instanceof Uint8Array ? toBase64(entry.v) : entry.v
+  return stringifyWith({ ...entry, v: v === null ? 'null' : `"${v}"` }, ['v'])
 }
 
 /**

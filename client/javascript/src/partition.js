@@ -30,7 +30,7 @@ import { paginate, takeItems, transact, write, writeIf } from './operations.js'
 import { isReceipt, skipReceipts } from './receipts.js'
 import { IS_NODE } from './runtime.js'
 import { after, backoff, clamp } from './time.js'
-import { encodeExpiry, encodeValue, Item } from './values.js'
+import { encodeExpiry, encodeUnlessLarge, encodeValue, Item } from './values.js'
 import { follow } from './watch.js'
 
 const AS_JSON = { accept: 'application/json' }
@@ -171,7 +171,7 @@ export class Partition {
     const { signal, ...expiry } = checked('create', options, WRITE)
     return this.#write(
       sortKey,
-      { v: encodeValue(value), ...encodeExpiry(expiry), if: 'absent' },
+      { v: encodeUnlessLarge(value), ...encodeExpiry(expiry), if: 'absent' },
       signal,
     )
   }
@@ -182,7 +182,7 @@ export class Partition {
     if (!etag) throw new InvalidRequest('replace needs the option `etag`')
     return this.#write(
       sortKey,
-      { v: encodeValue(value), ...encodeExpiry(expiry), if: etag },
+      { v: encodeUnlessLarge(value), ...encodeExpiry(expiry), if: etag },
       signal,
     )
   }
@@ -379,7 +379,7 @@ function successorBy(method, change, expiry) {
     }
     return {
       value,
-      entry: value === DELETE ? { v: null } : { v: encodeValue(value), ...(expiry ?? kept) },
+      entry: value === DELETE ? { v: null } : { v: encodeUnlessLarge(value), ...(expiry ?? kept) },
     }
   }
 }

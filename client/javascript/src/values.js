@@ -1,8 +1,9 @@
 // The classes for items that were read, and the encoding of values and expiries for writes.
 
 import { checkCount, describe, isPlainObject, lifetime, NEVER } from './arguments.js'
-import { decodeText, fromBase64, textToBase64, toBase64 } from './encoding.js'
+import { bytesOf, decodeText, fromBase64, textToBase64, toBase64 } from './encoding.js'
 import { Conflict, InvalidRequest } from './errors.js'
+import { BASE64_VALUE_BYTES_MAX } from './limits.js'
 import { roundSeconds, unixSeconds } from './time.js'
 
 export class Content {
@@ -68,16 +69,31 @@ export class Item extends Content {
 
 /** Encodes bytes, a string or JSON data as base64. Throws `InvalidRequest` for any other value. */
 export function encodeValue(value) {
-  if (typeof value === 'string') return textToBase64(value)
-  if (value instanceof ArrayBuffer) return toBase64(new Uint8Array(value))
+  const data = textOrBytes(value)
+  return typeof data === 'string' ? textToBase64(data) : toBase64(data)
+}
+
+/**
+ * Like `encodeValue`, but returns a large value as bytes, for a transaction to attach. The bytes may
+ * share their memory with `value`.
+ */
+export function encodeUnlessLarge(value) {
+  const data = textOrBytes(value)
+  return data.length > BASE64_VALUE_BYTES_MAX ? bytesOf(data) : encodeValue(data)
+}
+
+/** Converts a value to a string or a `Uint8Array`, without copying its bytes. */
+function textOrBytes(value) {
+  if (typeof value === 'string') return value
+  if (value instanceof ArrayBuffer) return new Uint8Array(value)
   if (ArrayBuffer.isView(value)) {
-    return toBase64(new Uint8Array(value.buffer, value.byteOffset, value.byteLength))
+    return new Uint8Array(value.buffer, value.byteOffset, value.byteLength)
   }
   if (value == null) {
     throw new InvalidRequest(`${value} is not a value: pass bytes, a string or JSON data`)
   }
   try {
-    return textToBase64(JSON.stringify(value, refuseLoss))
+    return JSON.stringify(value, refuseLoss)
   } catch (cause) {
     throw new InvalidRequest(`the value is not bytes, a string or JSON data: ${cause.message}`, {
       cause,

@@ -417,8 +417,8 @@ impl Call {
 
     pub(crate) fn transact(bucket: &str, pk: &str, ops: &[Op]) -> Result<Self, InvalidArgument> {
         #[derive(Serialize)]
-        struct WireTransact<'a> {
-            ops: &'a [Op],
+        struct WireTransact<T> {
+            ops: Vec<T>,
         }
         for op in ops {
             sort_key(op.sort_key())?;
@@ -431,7 +431,17 @@ impl Call {
         };
         let mut call = Self::post("Transact", partition_path(bucket, pk)?, "transact", safety);
         call.shareable = Some(Arc::new(Shareable::Transact { pk: pk.to_owned() }));
-        call.with_json(&WireTransact { ops })
+        call = call.with_json(&WireTransact {
+            ops: ops.iter().map(Op::in_request).collect(),
+        })?;
+
+        let attached: Vec<_> = ops.iter().filter_map(Op::attached).collect();
+        if !attached.is_empty() {
+            let parts = [&[&call.body[..], b"\0"], &attached[..]].concat();
+            call.body = parts.concat().into();
+            call.content_type = Some(OCTET_STREAM);
+        }
+        Ok(call)
     }
 
     /// Builds a `Pipeline` call, whose `body` contains several other calls. The pipeline is retried

@@ -71,6 +71,13 @@ pub const PIPELINE_BYTES_MAX: usize = 60 << 10;
 /// that it does not delay small calls.
 pub const PIPELINE_ENTRY_BYTES_MAX: usize = 8 << 10;
 
+/// The maximum size of a value that a transaction sends in base64. A larger value is attached to the
+/// JSON as raw bytes.
+pub(crate) const BASE64_VALUE_BYTES_MAX: usize = 32 << 10;
+
+// A pipeline cannot carry attached values.
+const _: () = assert!(BASE64_VALUE_BYTES_MAX >= PIPELINE_ENTRY_BYTES_MAX);
+
 /// The maximum length of one line in a pipeline response. A node never sends large results in a
 /// pipeline, so a longer line is treated as corrupt, and the calls that have no result yet are
 /// retried.

@@ -4,12 +4,13 @@ use crate::error::{InvalidArgument, InvalidResponse};
 use crate::expiry::{self, Expiry};
 use crate::item::Value;
 use crate::json::TryIntoData;
+use crate::limits;
 use crate::range::KeyRange;
 use crate::seconds::Seconds;
 use crate::token::{CausalityToken, ETag};
 use bytes::Bytes;
-use serde::ser::Error as _;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::ser::{Error as _, SerializeMap};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value as Json, json};
 use std::time::{Duration, SystemTime};
 
@@ -18,14 +19,15 @@ use std::time::{Duration, SystemTime};
 /// An `Op` wraps the operation's JSON object in the protocol, and can be serialized to and
 /// deserialized from that object. The server rejects an option that does not apply to the action,
 /// such as an expiry on a deletion.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct Op {
     fields: Map<String, Json>,
+    /// The value of a `set` or an `enqueue`, with the name of its field. It is not in `fields`, so
+    /// that a large value can be sent without base64.
+    value: Option<(&'static str, Bytes)>,
     /// The error message if the operation's value could not be serialized. The transaction then
     /// fails with this message before anything is sent.
-    #[serde(skip)]
     flaw: Option<String>,
 }
 
@@ -148,22 +150,50 @@ impl Op {
     }
 
     pub(crate) fn is_read(&self) -> bool {
-        self.fields
-            .keys()
-            .all(|field| matches!(field.as_str(), "sk" | "if" | "get"))
+        let only_reads = |field: &String| matches!(field.as_str(), "sk" | "if" | "get");
+        self.value.is_none() && self.fields.keys().all(only_reads)
+    }
+
+    /// Returns the operation's value if a request attaches it to the JSON as raw bytes.
+    pub(crate) fn attached(&self) -> Option<&[u8]> {
+        let (_, data) = self.value.as_ref()?;
+        (data.len() > limits::BASE64_VALUE_BYTES_MAX).then_some(data)
+    }
+
+    /// Returns the operation's JSON in a request, which has only the length of an attached value.
+    pub(crate) fn in_request(&self) -> impl Serialize {
+        self.wire(self.attached().is_some())
+    }
+
+    fn wire(&self, is_attached: bool) -> WireOp<'_> {
+        let value = self.value.as_ref().map(|(field, data)| match is_attached {
+            true => (*field, WireValue::Length(data.len())),
+            false => (*field, WireValue::Base64(Value::Data(data.clone()))),
+        });
+        WireOp {
+            fields: &self.fields,
+            value,
+        }
     }
 
     fn on(sk: impl Into<String>) -> Self {
-        let empty = Self {
-            fields: Map::new(),
-            flaw: None,
-        };
-        empty.with("sk", sk.into())
+        Self::of_fields(Map::new()).with("sk", sk.into())
     }
 
-    fn with_value(self, field: &str, value: impl TryIntoData) -> Self {
+    fn of_fields(fields: Map<String, Json>) -> Self {
+        Self {
+            fields,
+            value: None,
+            flaw: None,
+        }
+    }
+
+    fn with_value(self, field: &'static str, value: impl TryIntoData) -> Self {
         match value.try_into_data() {
-            Ok(data) => self.with(field, Value::Data(data)),
+            Ok(data) => Self {
+                value: Some((field, data)),
+                ..self
+            },
             Err(error) => Self {
                 flaw: Some(error.to_string()),
                 ..self
@@ -174,6 +204,55 @@ impl Op {
     fn with(mut self, field: &str, value: impl Serialize) -> Self {
         self.fields.insert(field.to_owned(), json!(value));
         self
+    }
+}
+
+impl Serialize for Op {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.wire(false).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Op {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut op = Self::of_fields(Map::deserialize(deserializer)?);
+
+        // An invalid value stays in `fields`, for the server to reject.
+        op.value = ["set", "enqueue"].into_iter().find_map(|field| {
+            let value = Value::deserialize(op.fields.get(field)?).ok()?;
+            Some((field, value.data()?.clone()))
+        });
+        if let Some((field, _)) = op.value {
+            op.fields.remove(field);
+        }
+        Ok(op)
+    }
+}
+
+/// The JSON object of an [`Op`].
+struct WireOp<'o> {
+    fields: &'o Map<String, Json>,
+    value: Option<(&'static str, WireValue)>,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum WireValue {
+    Base64(Value),
+    Length(usize),
+}
+
+impl Serialize for WireOp<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let count = self.fields.len() + usize::from(self.value.is_some());
+        let mut object = serializer.serialize_map(Some(count))?;
+        if let Some((field, value)) = &self.value {
+            object.serialize_entry(field, value)?;
+        }
+        for (field, json) in self.fields {
+            object.serialize_entry(field, json)?;
+        }
+        object.end()
     }
 }
 

@@ -132,6 +132,12 @@ IDLE_MAX = 4.0
 must not race with that.
 """
 
+BASE64_VALUE_BYTES_MAX = 32 << 10
+"""The maximum size of a value that a transaction sends in base64. A larger value is attached to the JSON as raw bytes.
+
+A pipeline cannot carry attached values, so this must be at least `PIPELINE_ENTRY_BYTES_MAX`.
+"""
+
 CHUNK_BYTES = 64 << 10
 """The maximum number of bytes in one socket read or write."""
 

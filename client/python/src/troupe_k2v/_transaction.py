@@ -188,7 +188,7 @@ def write_on_lease(
 
 
 def _call(partition_key: str, ops: list[Mapping[str, object]], safety: Safety) -> Call:
-    body = wire.body_with_values({"ops": ops})
+    body = wire.body_with_values({"ops": ops}, may_attach=True)
     is_small = len(body) <= limits.PIPELINE_ENTRY_BYTES_MAX
     return Call("POST", safety, partition_key, {"transact": ""}, body=body, may_share=is_small)
 

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from . import _arguments as arguments
+from . import _limits as limits
 from ._arguments import DELETE, OMITTED
 from ._calls.call import OCTETS, TOKEN, Answer, Call, Safety
 from ._errors import InvalidRequest
@@ -27,24 +28,31 @@ def body(document: object) -> bytes:
     return encode_text(JSON.encode(document))
 
 
-def body_with_values(document: object) -> bytes:
+def body_with_values(document: object, may_attach: bool = False) -> bytes:
     """Like `body`, but writes each `bytes` object as a string in base64.
+
+    With `may_attach`, which only Transact supports, a large value is written as its length, and follows the JSON.
 
     The values bypass the JSON encoder, whose search for characters to escape would take longer than the base64 itself.
     """
 
     def set_aside(value: bytes) -> object:
+        if may_attach and len(value) > limits.BASE64_VALUE_BYTES_MAX:
+            attached.append(value)
+            return len(value)
         values.append(base64.b64encode(value))
         # No string can contain this object's JSON, because quotes in a string are escaped.
         return {"": 0}
 
     values: list[bytes] = []
+    attached: list[bytes] = []
     encoder = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=set_aside)
     parts = encode_text(encoder.encode(document)).split(b'{"":0}')
     pieces = [parts[0]]
     for value, part in zip(values, parts[1:], strict=True):
         pieces += (value, part)
-    return b'"'.join(pieces)
+    text = b'"'.join(pieces)
+    return b"".join([text, b"\0", *attached]) if attached else text
 
 
 def given(**fields: object) -> dict[str, object]:

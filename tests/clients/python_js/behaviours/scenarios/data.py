@@ -24,9 +24,13 @@ def values_round_trip(items) -> None:
         equal(items.get("bytes").value(), value)
 
     # Some clients build the JSON of a request in parts, so these keys look like such parts.
-    values = {'{"":0}': "1", '"},{"set":"é': "é" * 100_000}
+    values = {'{"":0}': "1", '"},{"set":"é': "é" * 100_000, "after": "2", "zeros": "\0" * 40_000}
     items.set_many(values)
     equal({key: items.get(key).text() for key in values}, values)
+
+    created = items.create("large", b"\0{" * 40_000)
+    items.replace("large", b"{\0" * 50_000, etag=created.etag)
+    equal(items.get("large").value(), b"{\0" * 50_000)
 
     items.set("text", "grüß 🦀")
     equal(items.get("text").text(), "grüß 🦀")
