@@ -1,17 +1,22 @@
 //! Serves other nodes' read requests from this node's replicas, and encodes the responses.
 
 use crate::totals;
+use futures_util::future::join_all;
 use std::borrow::Cow;
 use std::pin::pin;
+use std::time::Duration;
+use tokio::time::timeout;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, SortKey, WriterId};
+use troupe_base::limits::READ_BATCH_BYTES_MAX;
 use troupe_base::tenant::cpu::time_sliced;
+use troupe_causality::{Context, Item};
 use troupe_control::layout::ShardSet;
 use troupe_quorum::ReadError;
 use troupe_quorum::local_replica::{self, PageReply, PageRequest, Pages, Vote};
 use troupe_quorum::message::{
-    ChangedKeysAnswer, DigestAnswer, Message, MessageError, PageAnswer, PageForm, PageRows,
-    PartitionRow, PartitionsAnswer, StateAnswer, WireClock, WireHash, WireItem, WireQuery,
-    WireRange, WireSelection, WireState, encode,
+    ChangedKeysAnswer, DigestAnswer, ItemsAnswer, Message, MessageError, PageAnswer, PageForm,
+    PageRows, PartitionRow, PartitionsAnswer, StateAnswer, WireClock, WireHash, WireItem,
+    WireItemRead, WireQuery, WireRange, WireSelection, WireState, encode,
 };
 use troupe_quorum::page::PageLimits;
 use troupe_quorum::page::items::PageQuery;
@@ -44,12 +49,21 @@ impl<'r> PeerReads<'r> {
             Message::ItemDigest {
                 partition,
                 sort_key,
-            } => self.item_digest(partition, sort_key).await,
+            } => {
+                let key = self.or_malformed(item_key(partition, sort_key))?;
+                self.item_digest(&key).await
+            }
             Message::ItemState {
                 partition,
                 sort_key,
                 bytes_max,
-            } => self.item_state(partition, sort_key, bytes_max).await,
+            } => {
+                let key = self.or_malformed(item_key(partition, sort_key))?;
+                self.item_state(&key, bytes_max).await
+            }
+            Message::Items { reads, wait_ms } => {
+                time_sliced(pin!(self.items(&reads, wait_ms))).await
+            }
             Message::ItemsPage {
                 partition,
                 queries,
@@ -100,27 +114,62 @@ impl<'r> PeerReads<'r> {
         }
     }
 
-    async fn item_digest(&self, partition: [u8; 16], sort_key: &str) -> Answer {
-        let key = self.or_malformed(item_key(partition, sort_key))?;
-        let vote = self.or_failed(local_replica::item_hash(self.router.shards(), &key).await)?;
-        let answer = DigestAnswer {
-            may_vote: vote.counts,
-            hash: vote.reply.map(WireHash),
-        };
-        Ok(answer.encode())
+    /// Reads several items. Leaves out each item that cannot be read or is not in memory after
+    /// `wait_ms`, and the items that follow once [`READ_BATCH_BYTES_MAX`] have been read.
+    async fn items(&self, reads: &[WireItemRead<'_>], wait_ms: u16) -> Answer {
+        let shards = self.router.shards();
+        let open = |read: &WireItemRead<'_>| item_key(read.partition, read.sort_key);
+        let keys: Vec<ItemKey> = self.or_malformed(reads.iter().map(open).collect())?;
+
+        let mut is_fetched = vec![false; reads.len()];
+        let fetches = keys
+            .iter()
+            .zip(&mut is_fetched)
+            .map(async |(key, is_fetched)| {
+                *is_fetched = local_replica::fetch_item(shards, key).done().await.is_ok();
+            });
+        let _ = timeout(Duration::from_millis(wait_ms.into()), join_all(fetches)).await;
+        let fetched = (0..reads.len()).filter(|at| is_fetched[*at]);
+
+        let mut answers = vec![Vec::new(); reads.len()];
+        let mut bytes_left = READ_BATCH_BYTES_MAX;
+        let mut hashed = Vec::new();
+        for at in fetched {
+            match reads[at].bytes_max.map(saturated) {
+                None => hashed.push(at),
+                Some(_) if bytes_left == 0 => {}
+                Some(bytes_max) => {
+                    let state =
+                        local_replica::fetched_state(shards, &keys[at], bytes_max, |vote| {
+                            let answer = encode_state(&vote);
+                            let bytes = vote.reply.0.err().unwrap_or(answer.len());
+                            bytes_left = bytes_left.saturating_sub(bytes);
+                            answer
+                        });
+                    answers[at] = state.unwrap_or_default();
+                }
+            }
+        }
+
+        let hashed_keys: Vec<&ItemKey> = hashed.iter().map(|at| &keys[*at]).collect();
+        let votes = local_replica::fetched_hashes(shards, &hashed_keys, &mut bytes_left);
+        for (at, vote) in hashed.into_iter().zip(self.or_failed(votes)?) {
+            answers[at] = vote.map_or_default(|vote| encode_digest(&vote));
+        }
+
+        let answers: ItemsAnswer<'_> = answers.iter().map(Vec::as_slice).collect();
+        Ok(answers.encode())
     }
 
-    async fn item_state(&self, partition: [u8; 16], sort_key: &str, bytes_max: u64) -> Answer {
-        let key = self.or_malformed(item_key(partition, sort_key))?;
+    async fn item_digest(&self, key: &ItemKey) -> Answer {
+        let vote = self.or_failed(local_replica::item_hash(self.router.shards(), key).await)?;
+        Ok(encode_digest(&vote))
+    }
+
+    async fn item_state(&self, key: &ItemKey, bytes_max: u64) -> Answer {
         let shards = self.router.shards();
-        let answer = local_replica::item_state(shards, &key, saturated(bytes_max), |vote| {
-            let (item, clock) = &vote.reply;
-            let answer = StateAnswer {
-                may_vote: vote.counts,
-                clock: WireClock::of(clock),
-                item: WireState::of(item),
-            };
-            answer.encode()
+        let answer = local_replica::item_state(shards, key, saturated(bytes_max), |vote| {
+            encode_state(&vote)
         });
         self.or_failed(time_sliced(pin!(answer)).await)
     }
@@ -208,6 +257,24 @@ impl<'r> PeerReads<'r> {
             Refusal::Failed
         })
     }
+}
+
+fn encode_digest(vote: &Vote<Option<u64>>) -> Vec<u8> {
+    let answer = DigestAnswer {
+        may_vote: vote.counts,
+        hash: vote.reply.map(WireHash),
+    };
+    answer.encode()
+}
+
+fn encode_state(vote: &Vote<(Result<Item<'_>, usize>, Context)>) -> Vec<u8> {
+    let (item, clock) = &vote.reply;
+    let answer = StateAnswer {
+        may_vote: vote.counts,
+        clock: WireClock::of(clock),
+        item: WireState::of(item),
+    };
+    answer.encode()
 }
 
 fn encode_pages(vote: &Vote<PageReply<'_>>, progress: StoreProgress) -> Vec<u8> {

@@ -213,6 +213,7 @@ impl Inner {
 
             Message::ItemDigest { .. }
             | Message::ItemState { .. }
+            | Message::Items { .. }
             | Message::ItemsPage { .. }
             | Message::PartitionsPage { .. }
             | Message::ChangedKeys { .. }

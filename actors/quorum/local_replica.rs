@@ -51,6 +51,9 @@ impl<T> Vote<T> {
     }
 }
 
+/// The result of reading the hash of an item's state. The hash is `None` if the item has no row.
+pub type HashVote = Result<Vote<Option<u64>>, StoreError>;
+
 /// A request for one page for each of several queries on a partition, all read from one snapshot.
 #[derive(Clone, Copy)]
 pub struct PageRequest<'r> {
@@ -115,7 +118,7 @@ pub(super) fn or_log<T>(reply: Result<T, StoreError>) -> Option<T> {
 }
 
 /// Prefetches an item's row from disk, so that the following read does not block.
-pub(super) fn fetch_item(shards: &Shards, key: &ItemKey) -> Fetch {
+pub fn fetch_item(shards: &Shards, key: &ItemKey) -> Fetch {
     shards.fetch(
         || key.clone(),
         |key, snapshot| _ = snapshot.stored_item(key),
@@ -193,18 +196,39 @@ fn fetch_pages(
     })
 }
 
-/// Reads the hash of an item's state from the local replica. The hash is `None` if the item has no
-/// row.
-pub async fn item_hash(shards: &Shards, key: &ItemKey) -> Result<Vote<Option<u64>>, StoreError> {
+/// Reads the hash of an item's state from the local replica.
+pub async fn item_hash(shards: &Shards, key: &ItemKey) -> HashVote {
     fetch_item(shards, key).done().await?;
-    let shard = key.partition.shard();
-    let had_vote = shards.may_read(shard);
-    let hash = shards
-        .store()
-        .snapshot()?
-        .item(key)?
-        .map(|item| item.state_hash());
-    Ok(Vote::of(shards, shard, had_vote, hash))
+    let mut bytes_left = usize::MAX;
+    fetched_hashes(shards, &[key], &mut bytes_left)?.remove(0)
+}
+
+/// Like [`item_hash`] for several items, which [`fetch_item`] has prefetched. All are read from one
+/// snapshot, which verifies the pages on their common path from the root only once.
+///
+/// Subtracts each item's size from `bytes_left`, and returns fewer results if that reaches zero.
+pub fn fetched_hashes(
+    shards: &Shards,
+    keys: &[&ItemKey],
+    bytes_left: &mut usize,
+) -> Result<Vec<HashVote>, StoreError> {
+    let may_read = |key: &&ItemKey| shards.may_read(key.partition.shard());
+    let had_votes: Vec<bool> = keys.iter().map(may_read).collect();
+    let snapshot = shards.store().snapshot()?;
+
+    let mut votes = Vec::with_capacity(keys.len());
+    for (key, had_vote) in keys.iter().zip(had_votes) {
+        if *bytes_left == 0 {
+            break;
+        }
+        votes.push(snapshot.item(key).map(|item| {
+            let bytes = item.as_ref().map_or(0, |item| weight("", item));
+            *bytes_left = bytes_left.saturating_sub(bytes);
+            let hash = item.map(|item| item.state_hash());
+            Vote::of(shards, key.partition.shard(), had_vote, hash)
+        }));
+    }
+    Ok(votes)
 }
 
 /// Reads an item from the local replica, and passes its stored state and the shard clock to `take`.
@@ -216,6 +240,16 @@ pub async fn item_state<T>(
     take: impl FnOnce(Vote<(Result<Item<'_>, usize>, Context)>) -> T,
 ) -> Result<T, StoreError> {
     fetch_item(shards, key).done().await?;
+    fetched_state(shards, key, bytes_max, take)
+}
+
+/// Like [`item_state`] for an item that [`fetch_item`] has prefetched.
+pub fn fetched_state<T>(
+    shards: &Shards,
+    key: &ItemKey,
+    bytes_max: usize,
+    take: impl FnOnce(Vote<(Result<Item<'_>, usize>, Context)>) -> T,
+) -> Result<T, StoreError> {
     let shard = key.partition.shard();
     let had_vote = shards.may_read(shard);
     let View {

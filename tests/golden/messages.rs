@@ -65,6 +65,7 @@ fn formats_of(subsystem: Subsystem) -> Vec<Format> {
             binary::<message::WriteAnswer>("write answer"),
             binary::<message::DigestAnswer>("digest answer"),
             binary::<message::StateAnswer<'_>>("state answer"),
+            binary::<message::ItemsAnswer<'_>>("items answer"),
             binary::<message::PageAnswer<'_>>("page answer"),
             binary::<message::PartitionsAnswer<'_>>("partitions answer"),
             binary::<message::SubscribeAnswer>("subscribe answer"),

@@ -14,6 +14,23 @@ pub const PAGE_ITEMS_MAX: usize = 1000;
 /// because tombstones have no bytes but take as long to decode as values.
 pub const PAGE_SIBLINGS_MAX: usize = 8000;
 
+/// The maximum number of item reads that share one message to a replica. Further reads go into
+/// another message.
+pub const READ_BATCH_ITEMS_MAX: usize = 64;
+
+/// The largest size limit, in bytes, with which an item read shares a message with other reads. A
+/// read with a higher limit is sent alone, so that a large item does not delay the others.
+pub const READ_BATCH_ITEM_BYTES_MAX: usize = 16 << 10;
+
+/// The bytes of items after which a replica stops serving a message of item reads, so that it does
+/// not block its thread. The remaining items are requested again, one by one.
+pub const READ_BATCH_BYTES_MAX: usize = READ_BATCH_ITEMS_MAX * READ_BATCH_ITEM_BYTES_MAX;
+
+/// How long a replica waits at least for the uncached items in a message of item reads, in
+/// milliseconds. That is enough for an SSD. On a slower disk, requesting an item again costs little
+/// compared with reading it.
+pub const READ_BATCH_WAIT_MS_MIN: u16 = 2;
+
 /// The maximum number of items that one take may request. A take removes or leases the first items
 /// of a range in one transaction. If exceeded, the request fails with 400.
 pub const TAKE_ITEMS_MAX: usize = CONDITIONAL_ITEMS_MAX;

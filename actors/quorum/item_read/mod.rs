@@ -1,11 +1,13 @@
 //! Reads one item at a quorum.
 
+pub(crate) mod batches;
 pub mod core;
 
+use self::batches::Wanted;
 use self::core::{Effect, Event, ItemRead, ReplicaItem};
 use crate::error::ReadError;
 use crate::local_replica::{self, Vote};
-use crate::message::{DigestAnswer, Message, StateAnswer};
+use crate::message::{DigestAnswer, StateAnswer};
 use crate::repair::{RepairTime, read_repair};
 use crate::router::Router;
 use futures_util::future::BoxFuture;
@@ -114,7 +116,9 @@ async fn read_quorum(
                     let vote = remote_state(router, node, key, bytes_max);
                     pending.push(Box::pin(async move { state_event(node, vote.await) }));
                 }
-                Effect::AskHash(node) => pending.push(remote_hash(router, node, key)),
+                Effect::AskHash(node) => {
+                    pending.push(Box::pin(remote_hash(router, node, key, bytes_max)))
+                }
                 Effect::Hedge => pending.push(Box::pin(async move {
                     tokio::time::sleep(hedge_delay).await;
                     Ok(Event::Late)
@@ -200,61 +204,34 @@ async fn local_hash(router: &Router, key: &ItemKey) -> Reply {
 
 /// Requests an item's state from the replica `node`. The reply is the item's size instead if the
 /// item exceeds `bytes_max`. Resolves to `None` if there is no valid response.
-pub fn remote_state(
+pub async fn remote_state(
     router: &Router,
     node: NodeId,
     key: &ItemKey,
     bytes_max: usize,
-) -> impl Future<Output = Option<Vote<Result<ReplicaItem, usize>>>> + use<> {
-    let partition = key.partition.0;
-    let sort_key = key.sort_key.as_str();
-    let answer = router.ask(
-        node,
-        &Message::ItemState {
-            partition,
-            sort_key,
-            bytes_max: bytes_max as u64,
-        },
-    );
-
-    async move {
-        let body = answer.await.ok()?;
-        let StateAnswer {
-            may_vote,
-            clock,
-            item,
-        } = StateAnswer::decode(&body).ok()?;
-        let item = item.open().ok()?;
-        let clock = clock.open().ok()?;
-        Some(Vote {
-            counts: may_vote,
-            reply: item.map(|item| ReplicaItem { item, clock }),
-        })
-    }
+) -> Option<Vote<Result<ReplicaItem, usize>>> {
+    let body = batches::request(router, node, key, Wanted::State, bytes_max).await?;
+    let StateAnswer {
+        may_vote,
+        clock,
+        item,
+    } = StateAnswer::decode(&body).ok()?;
+    let item = item.open().ok()?;
+    let clock = clock.open().ok()?;
+    Some(Vote {
+        counts: may_vote,
+        reply: item.map(|item| ReplicaItem { item, clock }),
+    })
 }
 
-fn remote_hash(router: &Router, node: NodeId, key: &ItemKey) -> BoxFuture<'static, Reply> {
-    let partition = key.partition.0;
-    let sort_key = key.sort_key.as_str();
-    let answer = router.ask(
-        node,
-        &Message::ItemDigest {
-            partition,
-            sort_key,
-        },
-    );
-
-    Box::pin(async move {
-        let answer = answer
-            .await
-            .ok()
-            .and_then(|body| DigestAnswer::decode(&body).ok());
-        let vote = answer.map(|answer| Vote {
-            counts: answer.may_vote,
-            reply: answer.hash.map(|hash| hash.0),
-        });
-        Ok(hash_event(node, vote))
-    })
+async fn remote_hash(router: &Router, node: NodeId, key: &ItemKey, bytes_max: usize) -> Reply {
+    let body = batches::request(router, node, key, Wanted::Hash, bytes_max).await;
+    let answer = body.and_then(|body| DigestAnswer::decode(&body).ok());
+    let vote = answer.map(|answer| Vote {
+        counts: answer.may_vote,
+        reply: answer.hash.map(|hash| hash.0),
+    });
+    Ok(hash_event(node, vote))
 }
 
 fn state_event(node: NodeId, vote: Option<Vote<Result<ReplicaItem, usize>>>) -> Reply {

@@ -4,6 +4,7 @@
 //! every answer   may vote bool ‖ …: whether it counts towards a quorum of reads
 //! digest         0 | 1 hash u64 LE of what is alive
 //! state          clock ‖ 0 | 1 item | 2 bytes
+//! items          no vote ‖ [len ‖ digest | state | nothing]
 //! pages          clock ‖ 0 | 1 omitted u64 LE ‖ 0 [(upto 0 | 1 key, [(key, item)])] | 1 [(upto, [(key, hash u64 LE)])] | 2 bytes
 //! partitions     shards that may not vote [varint] instead of one bool ‖ upto 0 | 1 key ‖ [(key, counters, digest u64 LE)]
 //! subscribe      0 subscribed | 1 too many | 2 stopping
@@ -41,6 +42,18 @@ pub struct StateAnswer<'a> {
     /// The replica's state of the item.
     #[serde(borrow)]
     pub item: WireState<'a>,
+}
+
+/// The response to [`super::Message::Items`]: for each read, in the same order, an encoded
+/// [`DigestAnswer`] or [`StateAnswer`]. It is empty if the replica has not read the item, in which
+/// case the read must be requested alone.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ItemsAnswer<'a>(#[serde(borrow)] pub Vec<&'a serde_bytes::Bytes>);
+
+impl<'a> FromIterator<&'a [u8]> for ItemsAnswer<'a> {
+    fn from_iter<I: IntoIterator<Item = &'a [u8]>>(answers: I) -> ItemsAnswer<'a> {
+        ItemsAnswer(answers.into_iter().map(serde_bytes::Bytes::new).collect())
+    }
 }
 
 /// The wire form of one replica's state of an item.
@@ -255,6 +268,7 @@ macro_rules! answers {
 answers!(
     ChangedKeysAnswer<'a>,
     StateAnswer<'a>,
+    ItemsAnswer<'a>,
     PageAnswer<'a>,
     PartitionsAnswer<'a>,
     ChangesAnswer<'a>

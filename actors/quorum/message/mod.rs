@@ -24,8 +24,9 @@ mod wire_transaction;
 mod write;
 
 pub use answer::{
-    ChangedKeysAnswer, ChangesAnswer, DigestAnswer, PageAnswer, PageRows, PartitionRow,
-    PartitionsAnswer, StateAnswer, SubscribeAnswer, WireClock, WireItem, WireSince, WireState,
+    ChangedKeysAnswer, ChangesAnswer, DigestAnswer, ItemsAnswer, PageAnswer, PageRows,
+    PartitionRow, PartitionsAnswer, StateAnswer, SubscribeAnswer, WireClock, WireItem, WireSince,
+    WireState,
 };
 pub use history::{HistoryAnswer, HistoryEntry, HistoryPurpose, HistoryQuery};
 pub use selection::{WireQuery, WireRange, WireSelection};
@@ -35,10 +36,11 @@ pub use write::{WireWrite, WriteAnswer, Written};
 use self::transaction::{IdempotencyPool, RequestResult};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
+use troupe_base::format::FormatVersion;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{
     CHANGE_PAGE_BYTES_MAX, HISTORY_ENTRIES_MAX, MARKER_PAIRS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX,
-    QUOTA_PAGE_ROWS, REPLICATION_BATCH_ITEMS_MAX,
+    QUOTA_PAGE_ROWS, READ_BATCH_ITEM_BYTES_MAX, READ_BATCH_ITEMS_MAX, REPLICATION_BATCH_ITEMS_MAX,
 };
 use troupe_control::Revocation;
 use troupe_control::layout::ShardSet;
@@ -267,6 +269,57 @@ pub enum Message<'a> {
         request: RegisterRequest,
         copies: Vec<ValueCopy>,
     },
+    /// Requests the states or hashes of several items. The response is an [`ItemsAnswer`].
+    Items {
+        #[serde(borrow)]
+        reads: Vec<WireItemRead<'a>>,
+        /// How long the receiver may wait for its disk, in milliseconds. The items that it has not
+        /// read by then are left out, so that they do not delay the others.
+        wait_ms: u16,
+    },
+}
+
+/// The read of one item in a [`Message::Items`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct WireItemRead<'a> {
+    pub partition: [u8; 16],
+    pub sort_key: &'a str,
+    /// The size limit for the item's state, as in [`Message::ItemState`]. `None` requests only the
+    /// hash of the state.
+    pub bytes_max: Option<u64>,
+}
+
+impl<'a> WireItemRead<'a> {
+    /// Returns whether the format `version` includes [`Message::Items`].
+    pub(crate) fn has_batches(version: FormatVersion) -> bool {
+        version >= FormatVersion::V0_2
+    }
+
+    /// Returns whether the response is short enough for the read to be part of a
+    /// [`Message::Items`].
+    fn fits_batch(self) -> bool {
+        self.bytes_max <= Some(READ_BATCH_ITEM_BYTES_MAX as u64)
+    }
+
+    /// Returns the message that requests only this read.
+    pub(crate) fn alone(self) -> Message<'a> {
+        let WireItemRead {
+            partition,
+            sort_key,
+            bytes_max,
+        } = self;
+        match bytes_max {
+            None => Message::ItemDigest {
+                partition,
+                sort_key,
+            },
+            Some(bytes_max) => Message::ItemState {
+                partition,
+                sort_key,
+                bytes_max,
+            },
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -416,6 +469,10 @@ impl<'a> Message<'a> {
             }
             Message::CommitHistory(query) => {
                 within(query.changes.len() <= HISTORY_ENTRIES_MAX, "changes")
+            }
+            Message::Items { reads, .. } => {
+                within(reads.len() <= READ_BATCH_ITEMS_MAX, "reads")?;
+                within(reads.iter().all(|read| read.fits_batch()), "bytes")
             }
             Message::ChangeLog { bytes_max, .. } => {
                 within(*bytes_max <= CHANGE_PAGE_BYTES_MAX as u32, "bytes")

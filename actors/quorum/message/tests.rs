@@ -106,6 +106,18 @@ fn the_bytes_of_requests_never_change() {
         },
         &format!("03{place}02736bac02"),
     );
+    let read = |bytes_max| WireItemRead {
+        partition,
+        sort_key: "sk",
+        bytes_max,
+    };
+    check(
+        &Message::Items {
+            reads: vec![read(None), read(Some(300))],
+            wait_ms: 7,
+        },
+        &format!("1b02{place}02736b00{place}02736b01ac0207"),
+    );
     let range = KeyRange {
         descending: true,
         ..KeyRange::prefix("a")
@@ -397,6 +409,27 @@ fn a_message_beyond_its_bounds_is_refused() {
     );
     assert_eq!(
         Message::decode(&page(1, u32::MAX)),
+        Err(MessageError::Bound("bytes"))
+    );
+    let items = |count, bytes_max| {
+        let read = WireItemRead {
+            partition: [1; 16],
+            sort_key: "k",
+            bytes_max: Some(bytes_max as u64),
+        };
+        let reads = vec![read; count];
+        Message::decode(&Message::Items { reads, wait_ms: 0 }.encode()).map(drop)
+    };
+    assert_eq!(
+        items(READ_BATCH_ITEMS_MAX, READ_BATCH_ITEM_BYTES_MAX),
+        Ok(())
+    );
+    assert_eq!(
+        items(READ_BATCH_ITEMS_MAX + 1, 0),
+        Err(MessageError::Bound("reads"))
+    );
+    assert_eq!(
+        items(1, READ_BATCH_ITEM_BYTES_MAX + 1),
         Err(MessageError::Bound("bytes"))
     );
     let nothing = Message::Coordinate {

@@ -8,6 +8,7 @@ pub use self::calls::{Calls, OutgoingCall};
 use self::signals::RemoteSubscriptions;
 use crate::error::ReadError;
 use crate::history::CommitHistory;
+use crate::item_read::batches::ReadBatches;
 use crate::message::{HistoryAnswer, HistoryQuery, Message, decode};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -39,6 +40,7 @@ pub struct Router {
     runtime: Handle,
     counts: Mutex<ReplicaCounts>,
     calls: Calls,
+    read_batches: ReadBatches,
     history: Arc<CommitHistory>,
 }
 
@@ -66,6 +68,7 @@ impl Router {
             runtime,
             counts: Mutex::default(),
             calls,
+            read_batches: ReadBatches::default(),
         }
     }
 
@@ -133,6 +136,10 @@ impl Router {
         &self.calls
     }
 
+    pub(crate) fn read_batches(&self) -> &ReadBatches {
+        &self.read_batches
+    }
+
     /// Runs a task that continues when the request that started it is dropped.
     pub fn spawn<T: Send + 'static>(
         &self,
@@ -186,20 +193,29 @@ impl Router {
 
     /// Sends a read request to another node, with a timeout of [`REPLICA_READ_TIMEOUT_S`].
     pub fn ask(&self, node: NodeId, message: &Message<'_>) -> PeerReply {
-        self.ask_within(node, message, Duration::from_secs(REPLICA_READ_TIMEOUT_S))
+        ask(&self.peers, node, message)
     }
 
     /// Sends `message` to another node with the timeout `deadline`. The request is sent
     /// immediately, even if the returned future is not polled.
     pub fn ask_within(&self, node: NodeId, message: &Message<'_>, deadline: Duration) -> PeerReply {
-        self.peers.request(
-            node,
-            Link::Request,
-            Subsystem::Replication,
-            message.encode().into(),
-            deadline,
-        )
+        ask_within(&self.peers, node, message, deadline)
     }
+}
+
+/// Like [`Router::ask`], for a task that has only the node's transport.
+pub(crate) fn ask(peers: &Peers, node: NodeId, message: &Message<'_>) -> PeerReply {
+    ask_within(
+        peers,
+        node,
+        message,
+        Duration::from_secs(REPLICA_READ_TIMEOUT_S),
+    )
+}
+
+fn ask_within(peers: &Peers, node: NodeId, message: &Message<'_>, deadline: Duration) -> PeerReply {
+    let body = message.encode().into();
+    peers.request(node, Link::Request, Subsystem::Replication, body, deadline)
 }
 
 fn hedge_delay(candidates: &[NodeId], links: &BTreeMap<NodeId, LinkState>) -> Duration {

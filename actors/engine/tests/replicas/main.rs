@@ -25,6 +25,7 @@ mod polls;
 mod queues;
 mod quotas;
 mod ranges;
+mod read_batches;
 mod revocations;
 mod transactions;
 mod unreadable;
