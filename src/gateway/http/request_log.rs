@@ -3,9 +3,9 @@
 //! line.
 
 use super::error::ApiError;
-use super::grant::{LoggedUser, Requester};
 use super::limits::{DENIAL_KEY_CHARS, REFUSAL_DETAIL_CHARS};
 use super::query::Query;
+use super::requester::{LoggedUser, Requester};
 use super::route::{Target, route};
 use super::sigv4::{Mismatch, RequestHead, SigV4Error, claimed_key_id};
 use crate::call::{Access, Call};

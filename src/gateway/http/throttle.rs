@@ -6,11 +6,12 @@
 
 use super::body::UnreadBody;
 use super::error::ApiError;
-use super::grant::{Grant, Requester};
+use super::grant::Grant;
 use super::limits::{
     THROTTLE_BACKOFF_MAX, THROTTLE_BACKOFF_MIN, THROTTLED_CHUNK_BYTES_MAX,
     THROTTLED_CHUNKS_PER_S_MIN, THROTTLED_SILENCE, THROTTLED_TRICKLE_BYTES,
 };
+use super::requester::Requester;
 use super::response_budget::sized_bytes;
 use super::unsent;
 use crate::call::Call;

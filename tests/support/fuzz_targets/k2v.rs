@@ -176,12 +176,16 @@ fn stamp_of(nodes: u8) -> HistoryStamp {
 fn check_pipeline(body: &[u8], tokens: &TokenKey) {
     let entries = accepted(parse_pipeline(&body.to_vec().into(), BUCKET_NAME));
     for entry in entries.iter().flatten() {
-        if let Ok(target) = Target::parse(&entry.raw_path)
-            && let Ok(query) = Query::parse(&entry.raw_query)
-            && let Ok(call) = route(entry.method, &target, &query)
+        let path = entry.raw_path();
+        assert_eq!(Target::parse(&path), entry.target());
+        assert_eq!(Query::parse(&entry.raw_query()), entry.query());
+
+        if let Ok(target) = entry.target()
+            && let Ok(query) = entry.query()
+            && let Ok(call) = route(entry.method(), &target, &query)
         {
-            assert_eq!(call, entry.call);
-            assert_eq!(entry.raw_path.split('/').nth(1), Some(BUCKET_NAME));
+            assert_eq!(call, entry.call());
+            assert_eq!(path.split('/').nth(1), Some(BUCKET_NAME));
 
             let key = target.partition_key.unwrap_or_default();
             check_transact(&key, &entry.body, entry.bytes_to_reserve(), tokens);

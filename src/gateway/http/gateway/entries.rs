@@ -8,18 +8,18 @@
 //! changes and backups. When the client disconnects, the tasks are cancelled, just as a standalone
 //! request would be.
 
-use super::{BodyLength, Gateway, RequestState, Routed, slow_down};
+use super::routed::Routed;
+use super::{BodyLength, BodySource, Gateway, ReceivedRequest, RequestState, slow_down};
 use crate::budget::Share;
 use crate::call::{Access, Call};
 use crate::edge::{self, Purpose};
 use crate::http::error::ApiError;
-use crate::http::grant::{Grant, Requester};
+use crate::http::grant::Grant;
 use crate::http::k2v::pipeline::{PipelineEntry, alone_line, answer_line};
-use crate::http::k2v::{self, Admitted, CallResult, unbuffered_ok};
+use crate::http::k2v::{CallResult, unbuffered_ok};
 use crate::http::limits::{PIPELINE_ENTRIES_MAX, PIPELINE_ENTRY_FRAME_BYTES};
-use crate::http::rewrites::RewriteMeter;
+use crate::http::requester::Requester;
 use crate::http::sigv4::RequestHead;
-use crate::http::throttle;
 use crate::rate::{RateExceeded, Usage};
 use actix_web::HttpResponse;
 use actix_web::body::{MessageBody, to_bytes};
@@ -130,7 +130,7 @@ impl Gateway {
     /// Returns `None` if a budget is exhausted. The entries may then still succeed as standalone
     /// requests.
     fn reserve(&self, entries: &[PipelineEntry], grant: &Grant) -> Option<Vec<Share>> {
-        if entries.iter().all(|entry| entry.call == Call::ReadItem) {
+        if entries.iter().all(|entry| entry.call() == Call::ReadItem) {
             grant.claim(Purpose::Read).ok()?;
         }
 
@@ -155,21 +155,11 @@ impl Gateway {
         let started = monotonic_now();
         let pause_guard = PauseGuard::begin();
         let _in_flight = self.log.metrics.begin();
-        let head = RequestHead {
-            method: entry.method,
-            raw_path: &entry.raw_path,
-            raw_query: &entry.raw_query,
-            headers: &HeaderMap::new(),
-        };
         let mut request_state = RequestState::default();
 
+        let requester = pipeline.requester().clone();
         let begun = self
-            .begin_entry(
-                &head,
-                &entry.body,
-                pipeline.requester().clone(),
-                &mut request_state,
-            )
+            .begin_entry(&entry, requester, &mut request_state)
             .await;
         if request_state.grant.is_none() && matches!(begun, Err(ApiError::SlowDown(_))) {
             // Charge for the body, which was already received. A standalone request would have been
@@ -184,7 +174,7 @@ impl Gateway {
             // An entry cannot use the response budget, so the client must send it as a separate
             // request.
             Err(ApiError::AnswersBusy) => return Some(Line::alone(index)),
-            Err(error) => self.refuse(&head, request_state.requester.as_ref(), &error),
+            Err(error) => self.refuse_entry(&entry, pipeline.requester(), &error),
         };
 
         let overdraft = self.overdraft(&request_state, &response, entry.bytes_to_reserve());
@@ -202,7 +192,7 @@ impl Gateway {
             return Some(Line::alone(index));
         }
 
-        let asked = request_state.info(entry.method);
+        let asked = request_state.info(entry.method());
         self.log
             .answered(&asked, response.status().as_u16(), started.elapsed());
         let body = match body {
@@ -220,29 +210,44 @@ impl Gateway {
     /// revoking access stops the entries that have not started yet.
     async fn begin_entry(
         &self,
-        head: &RequestHead<'_, HeaderMap>,
-        body: &Bytes,
+        entry: &PipelineEntry,
         requester: Requester,
         request_state: &mut RequestState,
     ) -> Result<CallResult, ApiError> {
-        let routed = Routed::parse(head);
+        let headers = HeaderMap::new();
+        let routed = Routed::of_entry(entry, &headers);
         request_state.call = routed.as_ref().ok().map(|routed| routed.call);
-        request_state.body_bytes = body.len() as u64;
+        request_state.body_bytes = entry.body.len() as u64;
         let requester = request_state.requester.insert(requester);
 
-        self.service.control.until_awake().await;
-        let control = self.serving_snapshot()?;
+        let control = self.awake_snapshot().await?;
         let length = BodyLength::Read(request_state.body_bytes);
-        let (routed, grant) = self.authorise(routed, length, requester, &control)?;
-        request_state.rewrites = RewriteMeter::of(&self.rates, &grant, routed.call, length.bytes());
-        throttle::admit(&self.rates, &grant, routed.call, length.bytes())?;
-        request_state.grant = Some(grant.clone());
+        let rewrites = &mut request_state.rewrites;
+        let (routed, grant) = self.admit(routed, length, requester, &control, rewrites)?;
 
-        let admitted = Admitted {
-            is_entry: true,
-            ..self.admitted(routed, grant, head, body, &control, request_state)
+        let received = ReceivedRequest {
+            body: entry.body.clone(),
+            share: None,
+            grant,
+            source: BodySource::Entry,
         };
-        let begun = k2v::serve(&self.service, &admitted).await;
-        request_state.revise(begun?)
+        self.serve_call(routed, received, &control, request_state)
+            .await
+    }
+
+    /// Logs a failed entry and returns its response, as for the equivalent standalone request.
+    fn refuse_entry(
+        &self,
+        entry: &PipelineEntry,
+        requester: &Requester,
+        error: &ApiError,
+    ) -> HttpResponse {
+        let head = RequestHead {
+            method: entry.method(),
+            raw_path: &entry.raw_path(),
+            raw_query: &entry.raw_query(),
+            headers: &HeaderMap::new(),
+        };
+        self.refuse(&head, Some(requester), error)
     }
 }

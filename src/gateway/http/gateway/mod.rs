@@ -17,33 +17,35 @@
 //! The `entries` of a `Pipeline` follow the first path, starting after the signature check.
 
 mod entries;
+mod routed;
 #[cfg(test)]
 pub(super) mod tests;
 
+use self::routed::Routed;
 use super::body::{Body, UnreadBody, announced_length, process};
 use super::error::ApiError;
-use super::grant::{Grant, Requester, live_key};
+use super::grant::Grant;
 use super::k2v::rules::check_serving;
 use super::k2v::{self, Admitted, CallResult, Service, bytes_to_reserve, parse_pipeline};
 use super::limits::{
     ECHO_BYTES_MAX, PIPELINE_BODY_BYTES_MAX, THROTTLE_BACKOFF_MIN, UNUSED_BODY_BYTES_MAX,
     WATCH_BODY_BYTES_MAX,
 };
-use super::query::Query;
 use super::request_log::{RequestInfo, RequestLog};
+use super::requester::{Requester, live_key};
 use super::response_budget::{hold, sized_bytes, uncounted_bytes};
 use super::rewrites::RewriteMeter;
-use super::route::{Target, route};
+use super::route::Target;
 use super::sigv4::{
     self, Authenticated, Authentication, BodyHash, PayloadCheck, RequestHead, SigV4Error, Unproven,
     VerifierConfig, authenticate, claimed_date_s, diagnose,
 };
 use super::throttle::{self, MeteredBody, UnpaidPipeline};
 use super::unsent;
-use super::{cors, item_limits, preconditions, words};
+use super::{cors, item_limits, words};
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::budget::{BudgetExhausted, BudgetOwner, Share};
-use crate::call::{Access, BodyKind, Call, Effect};
+use crate::call::{BodyKind, Call};
 use crate::edge::{self, Purpose};
 use crate::metrics::CallKind;
 use crate::rate::RateLimiter;
@@ -178,8 +180,20 @@ struct ReceivedRequest {
     /// The memory reserved for `body`, or `None` if the request has no body.
     share: Option<Share>,
     grant: Grant,
-    is_body_signed: bool,
-    is_presigned: bool,
+    source: BodySource,
+}
+
+/// How the body of a call has arrived, which determines who can have chosen it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BodySource {
+    /// In a request whose signature covers the body.
+    Signed,
+    /// In a request whose signature is in a header, and does not cover the body.
+    Unsigned,
+    /// At a presigned URL whose signature does not cover the body.
+    OpenUrl,
+    /// As an entry in the signed body of a pipeline.
+    Entry,
 }
 
 impl ReceivedRequest {
@@ -287,7 +301,7 @@ impl Gateway {
         let head = RequestHead::of(request);
         // A routing error is reported only after authentication, so that an unauthenticated client
         // does not learn what is wrong with its request.
-        let routed = Routed::parse(&head);
+        let routed = Routed::of_request(&head);
         request_state.call = routed.as_ref().ok().map(|routed| routed.call);
         self.check_probe(request_state.call, body.announced())?;
 
@@ -299,11 +313,9 @@ impl Gateway {
         let control = self.fetch_revocations(control, requester).await?;
 
         let length = verified.body_length(body);
-        let (routed, grant) = self.authorise(routed, length, requester, &control)?;
-        let call = routed.call;
-        request_state.rewrites = RewriteMeter::of(&self.rates, &grant, call, length.bytes());
-        throttle::admit(&self.rates, &grant, call, length.bytes())?;
-        let mut unpaid = (call == Call::Pipeline)
+        let rewrites = &mut request_state.rewrites;
+        let (routed, grant) = self.admit(routed, length, requester, &control, rewrites)?;
+        let mut unpaid = (routed.call == Call::Pipeline)
             .then(|| Box::new(UnpaidPipeline::new(&self.rates, &grant, length.bytes())));
         grant.claim(routed.purpose())?;
 
@@ -319,10 +331,26 @@ impl Gateway {
                 Self::release_during(control, Box::pin(entries)).await
             }
             None => {
-                self.serve_call(routed, received, &head, &control, request_state)
+                self.serve_call(routed, received, &control, request_state)
                     .await
             }
         }
+    }
+
+    /// Authorises a call and charges it to the caller's rate limits. Sets `rewrites` if a byte rate
+    /// limit applies to the call's writes.
+    fn admit<'a>(
+        &self,
+        routed: Result<Routed<'a>, ApiError>,
+        length: BodyLength,
+        requester: &Requester,
+        control: &ControlSnapshot,
+        rewrites: &mut Option<Rc<RewriteMeter>>,
+    ) -> Result<(Routed<'a>, Grant), ApiError> {
+        let (routed, grant) = self.authorise(routed, length, requester, control)?;
+        *rewrites = RewriteMeter::of(&self.rates, &grant, routed.call, length.bytes());
+        throttle::admit(&self.rates, &grant, routed.call, length.bytes())?;
+        Ok((routed, grant))
     }
 
     /// Verifies the signature of a request. Also reads the body if the signature covers the body's
@@ -376,13 +404,18 @@ impl Gateway {
     ) -> Result<(ReceivedRequest, Arc<ControlSnapshot>), ApiError> {
         let VerifiedRequest { signed, early_body } = verified;
         let payload = signed.payload;
-        let is_body_signed = payload != PayloadCheck::Unsigned || early_body.is_some();
+        let source = if payload != PayloadCheck::Unsigned || early_body.is_some() {
+            BodySource::Signed
+        } else if signed.url_expires_s.is_some() {
+            BodySource::OpenUrl
+        } else {
+            BodySource::Unsigned
+        };
         let received = |body, share, grant| ReceivedRequest {
             body,
             share,
             grant,
-            is_body_signed,
-            is_presigned: signed.url_expires_s.is_some(),
+            source,
         };
 
         if let Some(Body { bytes, mut share }) = early_body {
@@ -419,7 +452,7 @@ impl Gateway {
         unpaid: UnpaidPipeline<'_>,
         request_state: &mut RequestState,
     ) -> Result<CallResult, ApiError> {
-        if !received.is_body_signed {
+        if received.source != BodySource::Signed {
             return Err(ApiError::UnsignedPipeline);
         }
         let entries = parse_pipeline(&received.body, &routed.target.bucket)?;
@@ -435,20 +468,31 @@ impl Gateway {
         &self,
         routed: Routed<'_>,
         received: ReceivedRequest,
-        head: &RequestHead<'_, HeaderMap>,
         control: &ControlSnapshot,
         request_state: &mut RequestState,
     ) -> Result<CallResult, ApiError> {
         let call = routed.call;
-        let body = &received.body;
-        words::check_body(call, head.method, body)?;
+        words::check_body(call, routed.method, &received.body)?;
         request_state.is_poll = call.is_poll();
         request_state.grant = Some(received.grant.clone());
-        request_state.body_bytes = body.len() as u64;
+        request_state.body_bytes = received.body.len() as u64;
 
         let admitted = Admitted {
-            is_body_open: received.is_presigned && !received.is_body_signed,
-            ..self.admitted(routed, received.grant, head, body, control, request_state)
+            call,
+            grant: received.grant,
+            method: routed.method,
+            target: routed.target,
+            query: routed.query,
+            headers: routed.headers,
+            body: &received.body,
+            is_body_open: received.source == BodySource::OpenUrl,
+            is_entry: received.source == BodySource::Entry,
+            control,
+            top: &self.log.top,
+            rates: &self.rates,
+            rewrites: request_state.rewrites.as_ref(),
+            region: &self.verifier.region,
+            first_partition: &request_state.first_partition,
         };
         let begun = k2v::serve(&self.service, &admitted).await;
         // A poll releases the memory reserved for its body, because it keeps only a short range and
@@ -480,35 +524,6 @@ impl Gateway {
     async fn awake_snapshot(&self) -> Result<Arc<ControlSnapshot>, ApiError> {
         self.service.control.until_awake().await;
         self.serving_snapshot()
-    }
-
-    /// Assembles the input of a call handler, with the defaults for a standalone request:
-    /// `is_entry` and `is_body_open` are false.
-    fn admitted<'r>(
-        &'r self,
-        routed: Routed<'r>,
-        grant: Grant,
-        head: &'r RequestHead<'r, HeaderMap>,
-        body: &'r Bytes,
-        control: &'r ControlSnapshot,
-        request_state: &'r RequestState,
-    ) -> Admitted<'r> {
-        Admitted {
-            call: routed.call,
-            grant,
-            target: routed.target,
-            query: routed.query,
-            head,
-            body,
-            is_body_open: false,
-            is_entry: false,
-            control,
-            top: &self.log.top,
-            rates: &self.rates,
-            rewrites: request_state.rewrites.as_ref(),
-            region: &self.verifier.region,
-            first_partition: &request_state.first_partition,
-        }
     }
 
     /// Waits for the response of a call that has started. Before returning it, runs the final
@@ -706,7 +721,7 @@ impl Gateway {
 
         let control = self.serving_snapshot()?;
         let head = head_of(request);
-        let routed = Routed::parse(&head);
+        let routed = Routed::of_request(&head);
         let length = announced_length(request.headers());
 
         match self.authenticate(&head, &control)? {
@@ -937,63 +952,6 @@ impl BodyLength {
         match self {
             BodyLength::Announced(bytes) => bytes,
             BodyLength::Read(bytes) => Some(bytes),
-        }
-    }
-}
-
-/// The result of routing a request: its bucket and partition, its query parameters and its K2V
-/// call.
-struct Routed<'a> {
-    target: Target<'a>,
-    query: Query<'a>,
-    call: Call,
-}
-
-impl<'a> Routed<'a> {
-    fn purpose(&self) -> Purpose {
-        match self.call.properties().effect {
-            Effect::Poll => Purpose::Poll,
-            Effect::Read => Purpose::Read,
-            Effect::Write | Effect::ReadOrWrite => Purpose::Call,
-        }
-    }
-
-    fn parse(head: &RequestHead<'a, HeaderMap>) -> Result<Routed<'a>, ApiError> {
-        let target = Target::parse(head.raw_path)?;
-        let query = Query::parse(head.raw_query)?;
-        let call = route(head.method, &target, &query)?;
-        words::check_head(call, head.method, &query, head.headers)?;
-        preconditions::check(call, head.headers)?;
-        Ok(Routed {
-            target,
-            query,
-            call,
-        })
-    }
-
-    /// Checks the requester's permission for the call and the bucket, and returns the grant. A call
-    /// that may either read or write falls back to read permission.
-    ///
-    /// A partition key in the path is checked too, so that the body of a forbidden request is never
-    /// read.
-    fn grant(&self, control: &ControlSnapshot, requester: &Requester) -> Result<Grant, ApiError> {
-        let grant = |access| -> Result<Grant, ApiError> {
-            let grant = Grant::new(control, requester, &self.target.bucket, access)?;
-            if let Some(key) = self
-                .target
-                .partition_key
-                .as_deref()
-                .filter(|key| !key.is_empty())
-            {
-                grant.admit(key)?;
-            }
-            Ok(grant)
-        };
-        match grant(self.call.access()) {
-            Err(error) if self.call.properties().effect == Effect::ReadOrWrite => {
-                grant(Access::Read).or(Err(error))
-            }
-            granted => granted,
         }
     }
 }

@@ -100,7 +100,7 @@ pub(crate) async fn serve(
 /// that the causality token covers or, in a conditional write, all values that the condition was
 /// checked against.
 pub(super) fn insert(service: &Service, request: &Admitted<'_>) -> Result<CallResult, ApiError> {
-    let condition = Preconditions::of(request.head.headers)?.into_condition()?;
+    let condition = Preconditions::of(request.headers)?.into_condition()?;
     let expiry = expiry_of_query(&request.query, || service.replicas.time().now())?;
     service.write_item(
         request,
@@ -113,7 +113,7 @@ pub(super) fn insert(service: &Service, request: &Admitted<'_>) -> Result<CallRe
 /// causality token covers or, in a conditional write, all values that the condition was checked
 /// against. The request must have a token or a condition.
 pub(super) fn delete(service: &Service, request: &Admitted<'_>) -> Result<CallResult, ApiError> {
-    let condition = Preconditions::of(request.head.headers)?.into_condition()?;
+    let condition = Preconditions::of(request.headers)?.into_condition()?;
     if condition.is_none() && request.token()?.is_none() {
         return Err(ApiError::Header {
             name: "x-garage-causality-token",

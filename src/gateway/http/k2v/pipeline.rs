@@ -18,28 +18,31 @@ use crate::call::Call;
 use crate::http::error::ApiError;
 use crate::http::json::{push_number, push_string};
 use crate::http::limits::{PIPELINE_ENTRIES_MAX, PIPELINE_ENTRY_BYTES};
-use crate::http::route::Target;
+use crate::http::query::{PercentError, Query, QueryError};
+use crate::http::route::{RouteError, Target};
 use crate::http::sigv4::ESCAPED_IN_QUERY;
 use actix_web::HttpResponse;
 use actix_web::http::header::{CONTENT_TYPE, ETAG};
 use bytes::Bytes;
-use percent_encoding::percent_encode;
+use percent_encoding::{PercentEncode, percent_encode};
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
+use std::borrow::Cow;
 use std::fmt;
+use std::iter::once;
+use std::rc::Rc;
 
 /// The bytes to preallocate for the status and the usual headers of a response line.
 const LINE_HEAD_BYTES: usize = 256;
 
-/// A pipeline entry, converted to the equivalent standalone HTTP request. The request has no
-/// headers.
+/// One call of a pipeline: a ReadItem or a Transact. Its keys have not been validated.
 #[derive(Debug, PartialEq, Eq)]
 pub struct PipelineEntry {
-    pub call: Call,
-    pub method: &'static str,
-    pub raw_path: String,
-    pub raw_query: String,
+    bucket: Rc<str>,
+    partition_key: RawKey,
+    /// The item to read, or `None` for a transaction.
+    sort_key: Option<RawKey>,
     /// The entry's body exactly as it was sent, because the idempotency fingerprint is computed
     /// from these bytes.
     pub body: Bytes,
@@ -47,20 +50,81 @@ pub struct PipelineEntry {
 }
 
 impl PipelineEntry {
+    pub fn call(&self) -> Call {
+        match self.sort_key {
+            Some(_) => Call::ReadItem,
+            None => Call::Transact,
+        }
+    }
+
+    /// Returns the method of the equivalent standalone request.
+    pub fn method(&self) -> &'static str {
+        match self.sort_key {
+            Some(_) => "GET",
+            None => "POST",
+        }
+    }
+
+    /// Returns the entry's bucket and partition. Fails if the partition key is not valid UTF-8.
+    pub fn target(&self) -> Result<Target<'_>, RouteError> {
+        Ok(Target {
+            bucket: Cow::Borrowed(&self.bucket),
+            partition_key: Some(self.partition_key.text()?.into()),
+        })
+    }
+
+    /// Returns the entry's parameters. Fails if the sort key is not valid UTF-8.
+    pub fn query(&self) -> Result<Query<'_>, QueryError> {
+        let mut query = Query::default();
+        match &self.sort_key {
+            Some(sort_key) => query.sort_key = Some(sort_key.text()?.into()),
+            None => query.has_transact = true,
+        }
+        Ok(query)
+    }
+
+    /// Returns the path of the equivalent standalone request, which an error response repeats.
+    pub fn raw_path(&self) -> String {
+        self.path_parts().collect()
+    }
+
+    /// Returns the query string of the equivalent standalone request.
+    pub fn raw_query(&self) -> String {
+        self.query_parts().collect()
+    }
+
     pub(crate) fn url_bytes(&self) -> usize {
-        self.raw_path.len() + self.raw_query.len()
+        let parts = self.path_parts().chain(self.query_parts());
+        parts.map(str::len).sum()
     }
 
     /// Returns the bytes of memory to reserve for the entry and its response line, in addition to
     /// the pipeline's request body.
     pub fn bytes_to_reserve(&self) -> usize {
-        // An entry with an invalid path needs only enough memory for a short error.
-        let target = Target::parse(&self.raw_path).ok();
-        let partition_key = target.and_then(|target| target.partition_key);
-        let of_call = bytes_to_reserve(self.call, &partition_key.unwrap_or_default(), &self.body);
+        // An entry with an invalid key needs only enough memory for a short error.
+        let partition_key = self.partition_key.text().unwrap_or_default();
+        let of_call = bytes_to_reserve(self.call(), partition_key, &self.body);
         let of_trace = self.traceparent.as_ref().map_or(0, String::len);
         PIPELINE_ENTRY_BYTES + self.url_bytes() + of_trace + of_call
     }
+
+    fn path_parts(&self) -> impl Iterator<Item = &str> {
+        let segments = [self.bucket.as_bytes(), &self.partition_key.0];
+        segments
+            .into_iter()
+            .flat_map(|segment| once("/").chain(encoded(segment)))
+    }
+
+    fn query_parts(&self) -> impl Iterator<Item = &str> {
+        match &self.sort_key {
+            Some(sort_key) => once("sort_key=").chain(encoded(&sort_key.0)),
+            None => once("transact").chain(encoded(b"")),
+        }
+    }
+}
+
+fn encoded(key: &[u8]) -> PercentEncode<'_> {
+    percent_encode(key, ESCAPED_IN_QUERY)
 }
 
 /// Parses the body of a Pipeline request to `bucket`. There must be at least one entry, and each
@@ -76,10 +140,10 @@ pub fn parse_pipeline(body: &Bytes, bucket: &str) -> Result<Vec<PipelineEntry>, 
         });
     }
 
-    let bucket = EncodedKey::of(bucket.as_bytes());
+    let bucket = Rc::from(bucket);
     let length = entries.len();
     let entries = entries.into_iter().enumerate().map(|(at, raw)| {
-        raw.into_request(&bucket, body)
+        raw.into_entry(&bucket, body)
             .map_err(|cause| cause.in_element(at, length))
     });
     entries.collect()
@@ -130,79 +194,72 @@ pub(super) struct RawPipeline<'b> {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RawEntry<'b> {
-    pk: EncodedKey,
-    sk: Option<EncodedKey>,
+    pk: RawKey,
+    sk: Option<RawKey>,
     #[serde(borrow, default)]
     transact: Option<&'b RawValue>,
     traceparent: Option<String>,
 }
 
 impl RawEntry<'_> {
-    /// Converts the entry to the equivalent ReadItem or Transact request. `whole` must be the
-    /// pipeline body that the entry was parsed from, because a transaction's body is sliced out of
-    /// it.
-    fn into_request(self, bucket: &EncodedKey, whole: &Bytes) -> Result<PipelineEntry, ApiError> {
-        let raw_path = ["/", &bucket.0, "/", &self.pk.0].concat();
-        match (self.sk, self.transact) {
-            (Some(sort_key), None) => Ok(PipelineEntry {
-                call: Call::ReadItem,
-                method: "GET",
-                raw_path,
-                raw_query: ["sort_key=", &sort_key.0].concat(),
-                body: Bytes::new(),
-                traceparent: self.traceparent,
-            }),
-            (None, Some(transaction)) => Ok(PipelineEntry {
-                call: Call::Transact,
-                method: "POST",
-                raw_path,
-                raw_query: "transact".to_owned(),
-                body: whole.slice_ref(transaction.get().as_bytes()),
-                traceparent: self.traceparent,
-            }),
-            (None, None) | (Some(_), Some(_)) => Err(ApiError::Field {
+    /// Checks that the entry is either a ReadItem or a Transact. `whole` must be the pipeline body
+    /// that the entry was parsed from, because a transaction's body is sliced out of it.
+    fn into_entry(self, bucket: &Rc<str>, whole: &Bytes) -> Result<PipelineEntry, ApiError> {
+        if self.sk.is_some() == self.transact.is_some() {
+            return Err(ApiError::Field {
                 name: "pk",
                 rule: "needs either 'sk', to read an item, or 'transact'",
-            }),
+            });
         }
+
+        let slice = |transaction: &RawValue| whole.slice_ref(transaction.get().as_bytes());
+        Ok(PipelineEntry {
+            bucket: Rc::clone(bucket),
+            partition_key: self.pk,
+            sort_key: self.sk,
+            body: self.transact.map_or_default(slice),
+            traceparent: self.traceparent,
+        })
     }
 }
 
-/// A key that is percent-encoded for use in a URL.
-struct EncodedKey(String);
+/// The bytes of a key in a JSON string. They are not valid UTF-8 if the string has an unpaired
+/// surrogate.
+#[derive(Debug, PartialEq, Eq)]
+struct RawKey(Box<[u8]>);
 
-impl EncodedKey {
-    fn of(key: &[u8]) -> EncodedKey {
-        EncodedKey(percent_encode(key, ESCAPED_IN_QUERY).collect())
+impl RawKey {
+    fn text(&self) -> Result<&str, PercentError> {
+        str::from_utf8(&self.0).map_err(|_| PercentError::Utf8)
     }
 }
 
-impl<'de> Deserialize<'de> for EncodedKey {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<EncodedKey, D::Error> {
+impl<'de> Deserialize<'de> for RawKey {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<RawKey, D::Error> {
         // Deserialize as bytes. As a string, a key with an unpaired surrogate would fail the whole
         // pipeline, not just its entry.
-        deserializer.deserialize_bytes(EncodedKeyVisitor)
+        deserializer.deserialize_bytes(RawKeyVisitor)
     }
 }
 
-struct EncodedKeyVisitor;
+struct RawKeyVisitor;
 
-impl Visitor<'_> for EncodedKeyVisitor {
-    type Value = EncodedKey;
+impl Visitor<'_> for RawKeyVisitor {
+    type Value = RawKey;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a string")
     }
 
-    fn visit_bytes<E>(self, key: &[u8]) -> Result<EncodedKey, E> {
-        Ok(EncodedKey::of(key))
+    fn visit_bytes<E>(self, key: &[u8]) -> Result<RawKey, E> {
+        Ok(RawKey(key.into()))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::{Query, route};
+    use crate::http::route;
     use proptest::prelude::*;
     use serde_json::json;
 
@@ -233,9 +290,14 @@ mod tests {
             let body = json!({ "entries": [{ "pk": pk, "sk": sk }] }).to_string();
             let entry = parse_pipeline(&body.into(), "app").unwrap().remove(0);
 
-            let target = Target::parse(&entry.raw_path).unwrap();
-            let query = Query::parse(&entry.raw_query).unwrap();
-            prop_assert_eq!(route(entry.method, &target, &query), Ok(Call::ReadItem));
+            let target = entry.target().unwrap();
+            let query = entry.query().unwrap();
+            let [path, raw_query] = [entry.raw_path(), entry.raw_query()];
+            prop_assert_eq!(&Target::parse(&path).unwrap(), &target);
+            prop_assert_eq!(&Query::parse(&raw_query).unwrap(), &query);
+            prop_assert_eq!(entry.url_bytes(), path.len() + raw_query.len());
+
+            prop_assert_eq!(route(entry.method(), &target, &query), Ok(Call::ReadItem));
             prop_assert_eq!(target.bucket, "app");
             prop_assert_eq!(target.partition_key.unwrap(), pk);
             prop_assert_eq!(query.sort_key.unwrap(), sk);

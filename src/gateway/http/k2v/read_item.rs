@@ -27,7 +27,7 @@ const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream")
 /// Handles ReadItem, which responds with the item's current state.
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<CallResult, ApiError> {
     let item = RequestedItem::new(service, request)?;
-    let preconditions = Preconditions::of(request.head.headers)?;
+    let preconditions = Preconditions::of(request.headers)?;
     CallResult::later(async move {
         let respond = |state: &Item<'_>| {
             item.count_item(state);
@@ -59,7 +59,7 @@ struct RequestedItem {
 
 impl RequestedItem {
     fn new(service: &Service, request: &Admitted<'_>) -> Result<RequestedItem, ApiError> {
-        let accept = Accept::of(request.head.headers)?;
+        let accept = Accept::of(request.headers)?;
         let (partition, sort_key) = request.item()?;
         Ok(RequestedItem {
             key: ItemKey {

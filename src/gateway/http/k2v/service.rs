@@ -17,7 +17,6 @@ use crate::http::query::Query;
 use crate::http::response_budget::ResponseBudget;
 use crate::http::rewrites::RewriteMeter;
 use crate::http::route::Target;
-use crate::http::sigv4::RequestHead;
 use crate::http::words::NON_MONOTONIC_HEADER;
 use crate::metrics::Top;
 use crate::rate::{RateLimiter, Usage};
@@ -82,8 +81,9 @@ pub(crate) struct Admitted<'r> {
     /// The bucket name and partition key from the request path.
     pub(crate) target: Target<'r>,
     pub(crate) query: Query<'r>,
-    /// The request line and headers, for calls that read additional headers.
-    pub(crate) head: &'r RequestHead<'r, HeaderMap>,
+    pub(crate) method: &'r str,
+    /// The request's headers. A pipeline entry has none.
+    pub(crate) headers: &'r HeaderMap,
     /// The whole body.
     pub(crate) body: &'r Bytes,
     /// Whether the request uses a presigned URL whose signature does not cover the body, so that
@@ -223,7 +223,7 @@ impl Admitted<'_> {
     }
 
     pub(super) fn token(&self) -> Result<Option<&str>, ApiError> {
-        let mut tokens = self.head.headers.get_all(TOKEN_HEADER);
+        let mut tokens = self.headers.get_all(TOKEN_HEADER);
         let rule = |rule| ApiError::Header {
             name: "x-garage-causality-token",
             rule,
@@ -278,7 +278,6 @@ impl Service {
     /// `x-garage-non-monotonic-read` header is `true`.
     pub(super) fn readers(&self, request: &Admitted<'_>) -> Result<Replicas, ApiError> {
         let mut values = request
-            .head
             .headers
             .get_all(NON_MONOTONIC_HEADER)
             .map(HeaderValue::as_bytes);
@@ -383,7 +382,7 @@ impl Service {
         };
         let [ttl, expires] =
             [&query.ttl, &query.expires].map(|word| word.as_deref().unwrap_or_default().as_bytes());
-        let method = request.head.method.as_bytes();
+        let method = request.method.as_bytes();
         let content = [
             method,
             sort_key.as_str().as_bytes(),

@@ -11,10 +11,11 @@ use super::{
 use crate::budget::Budgets;
 use crate::call::Access;
 use crate::http::error::ApiError;
-use crate::http::grant::{Grant, Requester};
+use crate::http::grant::Grant;
 use crate::http::item_limits;
 use crate::http::limits::*;
 use crate::http::query::Query;
+use crate::http::requester::Requester;
 use crate::http::route::{Target, route};
 use crate::http::sigv4::{Authenticated, PayloadCheck, RequestHead};
 use crate::http::words::is_word;
@@ -239,7 +240,8 @@ impl Scene {
             grant: self.grant(key, call.access()),
             target,
             query,
-            head: &RequestHead::of(&head),
+            method: head.method().as_str(),
+            headers: head.headers(),
             body: &body.to_string().into(),
             is_body_open: false,
             is_entry: false,

@@ -46,7 +46,7 @@ pub(super) async fn serve(
         .partition(request.target.partition_key.as_deref().unwrap_or_default())?;
     let bytes_max = service.value_bytes_max;
     let now = service.replicas.time().now();
-    let hash = BodyHash::stated(request.head.headers);
+    let hash = BodyHash::stated(request.headers);
     let mut transaction = request
         .parse(move |body, grant| parse_transact(body, hash, grant, partition, bytes_max, now))
         .await?;

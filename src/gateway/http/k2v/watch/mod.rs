@@ -40,7 +40,7 @@ pub(super) async fn serve(
     service: &Service,
     request: &Admitted<'_>,
 ) -> Result<CallResult, ApiError> {
-    let is_in_body = request.head.method == "POST";
+    let is_in_body = request.method == "POST";
     let query = if is_in_body {
         WatchQuery::from_body(request.body)?
     } else {
@@ -50,7 +50,6 @@ pub(super) async fn serve(
     // Prefer the header to the query parameter: a browser reconnects with the original URL, so the
     // header is newer.
     let header = request
-        .head
         .headers
         .get(LAST_EVENT_ID)
         .map(|id| id.to_str().unwrap_or_default());

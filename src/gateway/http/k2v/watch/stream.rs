@@ -88,7 +88,7 @@ pub(super) fn respond(
     request: &Admitted<'_>,
     source: Rendered<impl Render>,
 ) -> HttpResponse {
-    let gzip = Gzip::if_accepted(request.head.headers);
+    let gzip = Gzip::if_accepted(request.headers);
     let mut head = head();
     if gzip.is_some() {
         head.insert_header(ContentEncoding::Gzip);
@@ -106,7 +106,7 @@ pub(super) fn respond(
         control: service.control.clone(),
         stopping: service.stopping.clone(),
         region: request.region.to_owned(),
-        raw_path: request.head.raw_path.to_owned(),
+        raw_path: path_of(request),
     };
     let chunks = unfold(Box::new(stream), async |mut stream| {
         let chunk = stream.next_encoded().await?;
@@ -118,7 +118,12 @@ pub(super) fn respond(
 /// Logs `error`, and returns a 200 response whose only event is an `error` event.
 pub(super) fn fail(request: &Admitted<'_>, error: &ApiError) -> HttpResponse {
     request.grant.log_stream_failure(error);
-    head().body(error_event(error, request.region, request.head.raw_path))
+    head().body(error_event(error, request.region, &path_of(request)))
+}
+
+/// Returns the path of a watch, which its `error` events repeat.
+fn path_of(request: &Admitted<'_>) -> String {
+    format!("/{}", request.target.bucket)
 }
 
 fn head() -> HttpResponseBuilder {
