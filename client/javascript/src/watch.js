@@ -72,10 +72,11 @@ export function watchCall(scope, cursor, prune, signal) {
 
 /**
  * Yields the changes from one watch connection, which was opened at `cursor`. Never returns
- * normally: throws `Unavailable` when the node ends the stream.
+ * normally: throws `Unavailable` when the node ends the stream. Calls `call.onDrained`, if there is
+ * one, whenever it has yielded all changes that have arrived.
  */
 export async function* changesOf(call, exchange, cursor) {
-  for await (const event of serverSentEvents(exchange, cursor)) {
+  for await (const event of serverSentEvents(exchange, cursor, call.onDrained)) {
     call.signal?.throwIfAborted()
     const change = parsing(call, () => parseChange(event))
     const hasMoved = event.cursor !== cursor
@@ -85,7 +86,7 @@ export async function* changesOf(call, exchange, cursor) {
   throw new Unavailable('the node ended the stream')
 }
 
-async function* serverSentEvents(exchange, cursor) {
+async function* serverSentEvents(exchange, cursor, onDrained) {
   let line = ''
   let name = ''
   let data = ''
@@ -110,6 +111,7 @@ async function* serverSentEvents(exchange, cursor) {
         code: 'ResponseTooLarge',
       })
     }
+    onDrained?.()
   }
 }
 

@@ -126,7 +126,9 @@ export class Commit {
     const { layout } = this.#disk
     for (const step of [...this.#steps.values()]) await releaseArrived(step)
     for (const [key, [partitionKey, record]] of this.#records) {
-      this.write('items', key, layout.rowOf(partitionKey, record))
+      const row = layout.rowOf(partitionKey, record)
+      const isShortLived = row && (record.since > 0 || record.hasOldEtag) && !record.isLarge
+      this.#changes.rows.push(['items', key, row, isShortLived])
     }
 
     for (const [key, { state }] of this.#steps) {

@@ -77,7 +77,10 @@ export class Indexes {
     const entries = []
     for (let rest = range.within(prefix); entries.length < limit;) {
       const wanted = limit - entries.length
-      const rows = await this.#whenComplete(name, () => this.#disk.store.find(rest, wanted))
+      const rows = await this.#whenComplete(
+        name,
+        (onHeader) => this.#disk.store.find(rest, wanted, onHeader),
+      )
       for (const [lookup, item] of this.#entriesOf(rows, rest)) {
         const key = keyOfEntry(lookup.slice(prefix.length))
         if (item.record.shown(now).length) entries.push({ key, ...item })
@@ -94,7 +97,7 @@ export class Indexes {
    */
   count(name, range) {
     const lookups = range.within(this.#prefixOf(LOOKUP.indexed, name))
-    return this.#whenComplete(name, () => this.#disk.store.count(lookups))
+    return this.#whenComplete(name, (onHeader) => this.#disk.store.count(lookups, onHeader))
   }
 
   /**
@@ -120,13 +123,16 @@ export class Indexes {
    *
    * @template T
    * @param {string} name
-   * @param {() => Promise<T>} read
+   * @param {(onHeader: import('./stores/store.js').OnHeader) => Promise<T>} read
    * @returns {Promise<T>}
    */
   async #whenComplete(name, read) {
     for (;;) {
       this.#disk.closed.throwIfAborted()
-      const [header, result] = await Promise.all([this.#disk.store.header(), read()])
+      /** @type {Header | undefined} */
+      let header
+      const result = await read((current) => (header = current))
+      header ??= await this.#disk.store.header()
       const index = this.#ownIn(header).find((index) => index.name === name)
       if (index && index.scanAfter === undefined && !index.hasGaps) return result
       await this.update()

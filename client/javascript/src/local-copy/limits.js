@@ -12,6 +12,17 @@ export const STEP_MAX = { items: 100, bytes: 1 << 20 }
  * read individually, because the attempt would cost more than it can save.
  */
 export const RANGE_READ_KEYS_MIN = 16
+/**
+ * The size of a bundle of short-lived rows in IndexedDB (see stores/bundles.js). Fewer rows than
+ * `rowsMin` are cheaper to write one by one. Chromium would move a text that is much longer than
+ * `lengthMax` into a file of its own.
+ */
+export const BUNDLE = { rowsMin: 4, lengthMax: 60_000 }
+/**
+ * The maximum number of bundles, all of which each tab keeps in memory. Further rows are written one
+ * by one.
+ */
+export const BUNDLES_MAX = 32
 /** The highest count that a read from IndexedDB accepts, which stands for no limit. */
 export const TRANSACTION_READ_MAX = 2 ** 32 - 1
 /**
@@ -139,7 +150,7 @@ export const FEED_PAGE_ITEMS = 100
  * The maximum number of items in one batch of edits, and the maximum total length of their values
  * in base64. A batch is prepared in a single step.
  */
-export const BATCH_MAX = { items: 200, bytes: 256 << 10 }
+export const BATCH_MAX = { items: 500, bytes: 256 << 10 }
 /**
  * The maximum number of items of a `setMany` that is sent atomically, and the total length of their
  * old and new values in base64. A node accepts 1,000 items in a conditional batch, and the receipt

@@ -2,6 +2,7 @@
 // user can be listed and erased. Earlier libraries read the first three elements of any name.
 
 const NAME_PREFIX = 'troupe-k2v '
+const FEED_PREFIX = 'troupe-k2v-feed '
 
 /**
  * @typedef {object} Scope The partitions that a local copy covers.
@@ -26,7 +27,7 @@ export function nameOf(user, bucket, { key, isPrefix }) {
  * @param {string} prefix
  */
 export function feedNameOf(feed, bucket, prefix) {
-  return `troupe-k2v-feed ${JSON.stringify([feed, bucket, prefix])}`
+  return FEED_PREFIX + JSON.stringify([feed, bucket, prefix])
 }
 
 /**
@@ -38,10 +39,10 @@ export function belongsTo(name, user) {
 }
 
 /**
- * @param {string} name A result of `nameOf`.
+ * @param {string} name A result of `nameOf` or `feedNameOf`.
  * @returns {Scope & { bucket: string }}
  */
 export function parseName(name) {
-  const [, bucket, key, kind] = JSON.parse(name.slice(NAME_PREFIX.length))
-  return { bucket, key, isPrefix: kind === 'prefix' }
+  const [, bucket, key, kind] = JSON.parse(name.slice(name.indexOf('[')))
+  return { bucket, key, isPrefix: kind === 'prefix' || name.startsWith(FEED_PREFIX) }
 }

@@ -40,10 +40,14 @@ export class Network {
 
   /**
    * Opens one watch connection with the fields `scope` in its request, and yields its changes. Does
-   * not reconnect, and always ends by throwing.
+   * not reconnect, and always ends by throwing. `listeners` has the call's `onBytes` and `onDrained`.
    */
-  async *watch(scope, cursor, signal, onBytes) {
-    const call = { ...watchCall(scope, cursor, !scope.tags, signal), needsNoSlot: true, onBytes }
+  async *watch(scope, cursor, signal, listeners) {
+    const call = {
+      ...watchCall(scope, cursor, !scope.tags, signal),
+      needsNoSlot: true,
+      ...listeners,
+    }
     const exchange = await this.diagnosed(this.#caller.openStream(call))
     try {
       yield* changesOf(call, exchange, cursor)

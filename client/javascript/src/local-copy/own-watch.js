@@ -55,12 +55,16 @@ export class OwnWatch {
   async #listen(scope, cursor) {
     const { signal } = this.#over
     const hasRoom = () => this.#inbox.length < STEP_MAX.items && this.#inboxBytes < STEP_MAX.bytes
+    // Hand over changes that have arrived together at once, so that one step stores them.
+    const handOver = () => this.#condition.notify()
     let turnEnd
 
-    for await (const change of this.#network.watch(scope, cursor, signal)) {
+    for await (
+      const change of this.#network.watch(scope, cursor, signal, { onDrained: handOver })
+    ) {
       this.#inbox.push(change)
       this.#inboxBytes += sizeOf(change.item?.values ?? [])
-      this.#condition.notify()
+      if (change.kind === 'ready' || !hasRoom()) handOver()
 
       if (change.kind === 'ready' && !this.#hasSlot) {
         this.#hasSlot = this.#mayStayOpen && await this.#network.reserveSlot('own', signal)

@@ -55,6 +55,11 @@ export class Layout {
     return this.spaceOf(partitionKey) + byteString(sortKey)
   }
 
+  /** @param {{ partitionKey?: string, key: string }} row */
+  keyOfRow({ partitionKey = this.#scope.key, key }) {
+    return this.keyOf(partitionKey, key)
+  }
+
   /**
    * Returns the row of a record, or undefined if the record need not be stored. The row omits empty
    * fields, and omits `local` if it equals `base`.

@@ -131,7 +131,7 @@ class Group {
     let events = 0
 
     const scope = { partitions: [...waits.keys()] }
-    for await (const change of this.#network.watch(scope, cursor, signal, onBytes)) {
+    for await (const change of this.#network.watch(scope, cursor, signal, { onBytes })) {
       if (change.kind === 'ready') {
         if (!watch.hasServed) watch.hasSlot = await this.#network.reserveSlot('shared', signal)
         watch.hasServed = true

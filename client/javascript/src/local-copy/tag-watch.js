@@ -84,7 +84,7 @@ export class TagWatch {
     let listing
     const scope = { prefix: session.partition.key, tags: true }
     const onBytes = watchdog(round)
-    for await (const change of this.#network.watch(scope, this.#eventId, signal, onBytes)) {
+    for await (const change of this.#network.watch(scope, this.#eventId, signal, { onBytes })) {
       if (change.kind === 'reset') {
         listing = new Map()
         this.#eventId = undefined

@@ -28,6 +28,7 @@ export function upgrade({ result: handle, transaction }, oldVersion) {
       .createIndex('single', 'single', { unique: true })
   }
   if (oldVersion < 2) handle.createObjectStore('history')
+  handle.createObjectStore('bundles', { keyPath: 'id' })
   const partitions = handle.createObjectStore('partitions')
   const items = oldVersion ? transaction.objectStore('items') : handle.createObjectStore('items')
   items.createIndex('lookups', 'lookups', { multiEntry: true })

@@ -1,5 +1,6 @@
 // Stores each local copy in an IndexedDB database. Each table of store.js is an object store. The
-// header is the single object in the store `state`, whose key is the revision.
+// header is the single object in the store `state`, whose key is the revision. The store `bundles`
+// has the short-lived rows of `items`, as bundles.js describes.
 //
 // So that any library can list and erase a newer database, all versions keep the store `state`, the
 // way in which `write` replaces its object, and the fields `identity`, `unsent` and `isErased`.
@@ -11,20 +12,30 @@ import { randomName } from '../../encoding.js'
 import { InvalidRequest } from '../../errors.js'
 import { fromBytes, toBytes } from '../key-range.js'
 import { TRANSACTION_READ_MAX, WRITERS_MAX } from '../limits.js'
+import { parseName } from '../names.js'
+import { Layout } from '../rows.js'
+import { Bundles } from './bundles.js'
 import { Connection, isConnectionFailure, openExisting } from './connection.js'
 import { upgrade, VERSION } from './indexed-db-schema.js'
 import { deviceFullError, newerVersionError } from './store.js'
 
 /**
  * @typedef {import('../key-range.js').KeyRange} KeyRange
+ * @typedef {import('./bundles.js').Query} Query
  * @typedef {import('./store.js').Changes} Changes
  * @typedef {import('./store.js').Durability} Durability
+ * @typedef {import('./store.js').OnHeader} OnHeader
  * @typedef {import('./store.js').Store} Store
  * @typedef {import('./store.js').Table} Table
  * @typedef {Map<string, number>} Writers Maps the id of each `IndexedDbStore` that has committed
  *   recently to the last revision that it committed.
- * @typedef {import('../state.js').Header & { writers?: Writers }} Header
+ * @typedef {import('../state.js').Header & { writers?: Writers, bundles?: string[] }} Header
+ *   `bundles` has the ids of all bundles.
+ * @typedef {Changes & { deleted: string[], added: import('./bundles.js').StoredBundle[] }} Plan
+ *   The changes of a commit, with the bundles to delete and to add.
  */
+
+const NO_BUNDLES = new Bundles()
 
 /**
  * Returns the browser's storage. Throws if the runtime lacks it.
@@ -65,10 +76,14 @@ class IndexedDbStore {
   #connection
   /** The random id of this object in the header's `writers`. */
   #writer = randomName().slice(0, 8)
+  #layout
+  /** The bundles that this object has last read or written. Another tab may have replaced them. */
+  #bundles = NO_BUNDLES
 
   /** @param {IDBDatabase} handle */
   constructor(handle) {
     this.#connection = new Connection(handle)
+    this.#layout = new Layout(parseName(handle.name))
   }
 
   /**
@@ -93,34 +108,73 @@ class IndexedDbStore {
   }
 
   /** @type {Store['get']} */
-  get(table, keys) {
-    return this.#read(table, (store) => keys.map((key) => store.get(keyIn(table, key))))
+  async get(table, keys) {
+    const getEach = (/** @type {IDBObjectStore} */ store) =>
+      Promise.all(keys.map((key) => resultOf(store.get(keyIn(table, key)))))
+    const [rows, bundles] = await this.#read(table, getEach)
+    return rows.map((row, at) => bundles.get(keys[at]) ?? row)
   }
 
   /** @type {Store['list']} */
-  list(table, range, limit) {
-    return this.#getAll(table, (store) => store, boundsIn(table, range), range.reverse, limit)
+  list(table, range, limit = Infinity) {
+    return this.#select(table, { range, isByLookup: false, limit })
   }
 
   /** @type {Store['find']} */
-  find(range, limit) {
-    return this.#getAll('items', lookupsOf, bounds(range), range.reverse, limit)
+  find(range, limit = Infinity, onHeader) {
+    return this.#select('items', { range, isByLookup: true, limit }, onHeader)
   }
 
   /** @type {Store['findKeys']} */
-  async findKeys(range, limit) {
-    const list = (/** @type {IDBObjectStore} */ store) => [
-      lookupsOf(store).getAllKeys(bounds(range), countOf(limit)),
-    ]
-    const [keys] = await this.#read('items', list)
-    return keys.map((/** @type {ArrayBuffer} */ key) => fromBytes(new Uint8Array(key)))
+  async findKeys(range, limit = Infinity) {
+    const [keys, bundles] = await this.#read('items', (items) => keysIn(items, range, limit))
+    return bundles.selectKeys({ range, isByLookup: true, limit }, keys) ??
+      (await this.find(range, limit)).map((row) => this.#layout.keyOfRow(row))
   }
 
   /** @type {Store['count']} */
-  async count(range) {
+  async count(range, onHeader) {
     if (range.isEmpty) return 0
-    const [count] = await this.#read('items', (store) => [lookupsOf(store).count(bounds(range))])
-    return count
+    const countAll = (/** @type {IDBObjectStore} */ items) =>
+      resultOf(lookupsOf(items).count(bounds(range)))
+    const [count, { isEmpty }] = await this.#read('items', countAll, { onHeader })
+    if (isEmpty) return count
+
+    const getKeys = (/** @type {IDBObjectStore} */ items) => keysIn(items, range, Infinity)
+    const [keys, bundles] = await this.#read('items', getKeys, { onHeader })
+    return bundles.count(range, keys)
+  }
+
+  /**
+   * @param {Header} header
+   * @param {Changes} changes
+   * @param {Durability} durability
+   */
+  async commit(header, changes, durability) {
+    const before = await this.#bundlesOf(header)
+    if (!before) return false
+    const { bundles, ...plan } = before.after(changes, randomName)
+    header.bundles = bundles.ids
+
+    const isStored = await this.#commit(header, { ...changes, ...plan }, durability)
+    if (isStored) this.#bundles = bundles
+    return isStored
+  }
+
+  /** Does nothing, because only the browser locks its files. */
+  async setSuspended() {}
+
+  close() {
+    this.#connection.close()
+  }
+
+  /** Does not wait if a frozen tab still has the database open. */
+  delete() {
+    this.close()
+    const request = indexedDB.deleteDatabase(this.#connection.name)
+    return new Promise((resolve) => {
+      request.onsuccess = request.onerror = request.onblocked = resolve
+    })
   }
 
   /**
@@ -129,10 +183,10 @@ class IndexedDbStore {
    * came first.
    *
    * @param {Header} header
-   * @param {Changes} changes
+   * @param {Plan} plan
    * @param {Durability} durability
    */
-  async commit(header, changes, durability) {
+  async #commit(header, plan, durability) {
     const { revision } = header
     const writers = withWriter(header.writers, this.#writer, revision)
     let attempts = 0
@@ -141,7 +195,7 @@ class IndexedDbStore {
 
     const attempt = async (/** @type {IDBDatabase} */ handle) => {
       attempts++
-      const failure = await write(handle, { ...header, writers }, changes, durability)
+      const failure = await write(handle, { ...header, writers }, plan, durability)
       if (!failure) return true
 
       // Read the header to find the cause, because browsers report different errors for a request
@@ -164,85 +218,142 @@ class IndexedDbStore {
     }
   }
 
-  /** Does nothing, because only the browser locks its files. */
-  async setSuspended() {}
-
-  close() {
-    this.#connection.close()
-  }
-
-  /** Does not wait if a frozen tab still has the database open. */
-  delete() {
-    this.close()
-    const request = indexedDB.deleteDatabase(this.#connection.name)
-    return new Promise((resolve) => {
-      request.onsuccess = request.onerror = request.onblocked = resolve
-    })
+  /**
+   * Returns the bundles that `header` lists, or undefined if a later commit has replaced any of them.
+   *
+   * @param {Header} header
+   */
+  async #bundlesOf({ bundles: ids = [] }) {
+    if (!ids.length) return NO_BUNDLES
+    if (this.#bundles.hasExactly(ids)) return this.#bundles
+    const [, bundles] = await this.#read('items', async () => {})
+    return bundles.hasExactly(ids) ? bundles : undefined
   }
 
   /**
    * @param {Table} table
-   * @param {(store: IDBObjectStore) => IDBObjectStore | IDBIndex} sourceOf
-   * @param {IDBKeyRange | undefined} query Undefined for an empty range.
-   * @param {boolean} reverse
-   * @param {number} [limit]
+   * @param {Query} query
+   * @param {OnHeader} [onHeader]
    * @returns {Promise<any[]>}
    */
-  async #getAll(table, sourceOf, query, reverse, limit) {
-    if (!query || limit === 0) return []
-    const count = countOf(limit)
-    // The browsers that have `getAllRecords` also accept a direction in `getAll`.
-    if (!reverse || 'getAllRecords' in (globalThis.IDBIndex?.prototype ?? {})) {
-      /** @type {[any, number?]} */
-      const parameters = reverse ? [{ query, count, direction: 'prev' }] : [query, count]
-      const [rows] = await this.#read(table, (store) => [sourceOf(store).getAll(...parameters)])
-      return rows
-    }
+  async #select(table, query, onHeader) {
+    const { range, isByLookup, limit } = query
+    const keyRange = isByLookup ? bounds(range) : boundsIn(table, range)
+    if (!keyRange || limit === 0) return []
+    // The browsers that have `getAllRecords` also accept a direction in `getAll`. Other browsers can
+    // read backwards only with a cursor, so this is the one transaction that waits for script.
+    const needsCursor = range.reverse &&
+      !('getAllRecords' in (globalThis.IDBIndex?.prototype ?? {}))
 
-    // Other browsers can read backwards only with a cursor, so this is the one transaction that
-    // waits for script.
-    return this.#connection.use(async (/** @type {IDBDatabase} */ handle) => {
-      const source = sourceOf(handle.transaction(table).objectStore(table))
-      const request = source.openCursor(query, 'prev')
-      const rows = []
-      for (let cursor; (cursor = await resultOf(request)); cursor.continue()) {
-        if (rows.push(cursor.value) === limit) break
+    // Read more rows if bundles hide too many of them.
+    for (let count = limit;; count *= 2) {
+      const getRows = (/** @type {IDBObjectStore} */ store) => {
+        const source = isByLookup ? lookupsOf(store) : store
+        if (needsCursor) return lastRowsIn(source, keyRange, count)
+        return rowsIn(source, keyRange, range.reverse, count)
       }
-      return rows
-    })
+      const [rows, bundles] = await this.#read(table, getRows, { staysOpen: needsCursor, onHeader })
+      if (bundles.isEmpty) return rows.slice(0, limit)
+
+      const entries = rows.map((row) => ({ key: this.#layout.keyOfRow(row), row }))
+      const selected = bundles.select(query, entries, rows.length < count)
+      if (selected) return selected.map(({ row }) => row)
+    }
   }
 
   /**
+   * Returns the result of `ask`, and the bundles that the table has at the same moment. Unless the
+   * transaction `staysOpen`, `ask` must issue all its requests at once.
+   *
+   * @template T
    * @param {Table} table
-   * @param {(store: IDBObjectStore) => IDBRequest[]} makeRequests
-   * @returns {Promise<any[]>}
+   * @param {(store: IDBObjectStore) => Promise<T>} ask
+   * @param {{ staysOpen?: boolean, onHeader?: OnHeader }} [options]
+   * @returns {Promise<[T, Bundles]>}
    */
-  #read(table, makeRequests) {
-    return this.#connection.use((/** @type {IDBDatabase} */ handle) =>
-      read(handle, table, makeRequests)
-    )
+  async #read(table, ask, { staysOpen, onHeader } = {}) {
+    /** @param {((bundles: IDBObjectStore) => IDBRequest)} [askBundles] */
+    const attempt = (askBundles) =>
+      this.#connection.use((/** @type {IDBDatabase} */ handle) => {
+        const others = [...(askBundles ? ['bundles'] : []), ...(onHeader ? ['state'] : [])]
+        const transaction = handle.transaction([table, ...others])
+        const results = Promise.all([
+          ask(transaction.objectStore(table)),
+          askBundles && resultOf(askBundles(transaction.objectStore('bundles'))),
+          onHeader && headerIn(transaction).then(onHeader),
+        ])
+        if (!staysOpen) transaction.commit()
+        return results
+      })
+    if (table !== 'items') return [(await attempt())[0], NO_BUNDLES]
+
+    const [result, ids] = await attempt((bundles) => bundles.getAllKeys())
+    if (!ids.length) return [result, NO_BUNDLES]
+    if (this.#bundles.hasExactly(ids)) return [result, this.#bundles]
+
+    const [laterResult, stored] = await attempt((bundles) => bundles.getAll())
+    this.#bundles = Bundles.parse(stored)
+    return [laterResult, this.#bundles]
   }
 }
 
 /**
- * @param {IDBDatabase} handle
- * @param {string} storeName
- * @param {(store: IDBObjectStore) => IDBRequest[]} makeRequests
+ * @param {IDBObjectStore | IDBIndex} source
+ * @param {IDBKeyRange} query
+ * @param {boolean} reverse
+ * @param {number} limit
+ * @returns {Promise<any[]>}
  */
-async function read(handle, storeName, makeRequests) {
-  const transaction = handle.transaction(storeName)
-  const requests = makeRequests(transaction.objectStore(storeName))
-  transaction.commit()
-  return await Promise.all(requests.map(resultOf))
+function rowsIn(source, query, reverse, limit) {
+  const count = countOf(limit)
+  /** @type {[any, number?]} */
+  const parameters = reverse ? [{ query, count, direction: 'prev' }] : [query, count]
+  return resultOf(source.getAll(...parameters))
 }
 
 /**
- * @param {IDBDatabase} handle
+ * Reads backwards with a cursor.
+ *
+ * @param {IDBObjectStore | IDBIndex} source
+ * @param {IDBKeyRange} query
+ * @param {number} limit
+ */
+async function lastRowsIn(source, query, limit) {
+  const request = source.openCursor(query, 'prev')
+  const rows = []
+  for (let cursor; (cursor = await resultOf(request)); cursor.continue()) {
+    if (rows.push(cursor.value) === limit) break
+  }
+  return rows
+}
+
+/**
+ * Returns the key of the row for each of the first lookups in `range`.
+ *
+ * @param {IDBObjectStore} items
+ * @param {KeyRange} range
+ * @param {number} limit
+ */
+async function keysIn(items, range, limit) {
+  const keys = await resultOf(lookupsOf(items).getAllKeys(bounds(range), countOf(limit)))
+  return keys.map((key) => fromBytes(new Uint8Array(/** @type {ArrayBuffer} */ (key))))
+}
+
+/** @param {IDBDatabase} handle */
+async function headerOf(handle) {
+  const transaction = handle.transaction('state')
+  const header = headerIn(transaction)
+  transaction.commit()
+  return await header
+}
+
+/**
+ * @param {IDBTransaction} transaction
  * @returns {Promise<Header | undefined>}
  */
-async function headerOf(handle) {
-  const [headers] = await read(handle, 'state', (store) => [store.getAll()])
-  return headers[0]
+async function headerIn(transaction) {
+  const [header] = await resultOf(transaction.objectStore('state').getAll())
+  return header
 }
 
 /**
@@ -251,11 +362,11 @@ async function headerOf(handle) {
  *
  * @param {IDBDatabase} handle
  * @param {Header} header
- * @param {Changes} changes
+ * @param {Plan} plan
  * @param {Durability} durability
  * @returns {Promise<DOMException | undefined>}
  */
-function write(handle, header, { clears, rows }, durability) {
+function write(handle, header, { clears, rows, deleted, added }, durability) {
   const names = [...handle.objectStoreNames]
   const transaction = handle.transaction(names, 'readwrite', { durability })
   const stores = Object.fromEntries(names.map((name) => [name, transaction.objectStore(name)]))
@@ -276,6 +387,8 @@ function write(handle, header, { clears, rows }, durability) {
       if (value === undefined) tables[table].delete(keyIn(table, key))
       else tables[table].put(value, keyIn(table, key))
     }
+    for (const id of deleted) tables.bundles.delete(id)
+    for (const bundle of added) tables.bundles.add(bundle)
     transaction.commit()
   } catch (error) {
     transaction.abort()
@@ -322,7 +435,8 @@ function lookupsOf(items) {
   return items.index('lookups')
 }
 
-function countOf(limit = Infinity) {
+/** @param {number} limit */
+function countOf(limit) {
   return Math.min(limit, TRANSACTION_READ_MAX)
 }
 

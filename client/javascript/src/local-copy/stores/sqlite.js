@@ -106,9 +106,9 @@ class SqliteStore {
   }
 
   /** @type {Store['find']} */
-  async find(range, limit) {
+  async find(range, limit, onHeader) {
     const source = 'value FROM lookups CROSS JOIN entries USING (space, key)'
-    return (await this.#lookUp(source, range, limit)).map(valueOf)
+    return (await this.#withHeader(this.#lookUp(source, range, limit), onHeader)).map(valueOf)
   }
 
   /** @type {Store['findKeys']} */
@@ -117,9 +117,10 @@ class SqliteStore {
   }
 
   /** @type {Store['count']} */
-  async count(range) {
+  async count(range, onHeader) {
     const sql = `SELECT count(*) AS count FROM lookups WHERE ${LOOKUPS_IN_RANGE}`
-    const [{ count }] = await this.#read(sql, ...this.#bounds('items', range))
+    const counting = this.#read(sql, ...this.#bounds('items', range))
+    const [{ count }] = await this.#withHeader(counting, onHeader)
     return count
   }
 
@@ -189,6 +190,19 @@ class SqliteStore {
       `DELETE FROM lookups INDEXED BY lookups_by_key WHERE space = ? AND key IN (${KEYS})`
     await run(remove, rows.map(([key]) => key))
     await run(`INSERT INTO lookups ${PAIRS}`, lookups)
+  }
+
+  /**
+   * Returns the result of a `read` that has just been queued. No commit can come between that read
+   * and the read of the header, because the file runs its calls in order.
+   *
+   * @template T
+   * @param {Promise<T>} read
+   * @param {import('./store.js').OnHeader} [onHeader]
+   */
+  async #withHeader(read, onHeader) {
+    const [result] = await Promise.all([read, onHeader && this.header().then(onHeader)])
+    return result
   }
 
   /** @param {Query} query */

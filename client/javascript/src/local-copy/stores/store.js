@@ -9,24 +9,30 @@ import { InvalidRequest, K2VError } from '../../errors.js'
  * @typedef {import('../state.js').Header} Header
  * @typedef {'items' | 'batches' | 'history' | 'partitions'} Table
  * @typedef {'strict' | 'relaxed'} Durability
+ * @typedef {(header: Header | undefined) => void} OnHeader Its last call has the header as of the
+ *   moment of the read. A store need not call it if the query is empty.
  *
  * @typedef {object} Changes The writes of one commit. Values are JSON data.
  * @property {[Table, KeyRange][]} clears The ranges to delete, before any of the `rows` is written.
- * @property {[Table, string, any][]} rows The rows to write. An undefined value deletes its row.
+ * @property {[table: Table, key: string, value: any, isShortLived?: boolean][]} rows The rows to
+ *   write. An undefined value deletes its row. A row of `items` occurs at most once, and may have the
+ *   hint `isShortLived` if it will probably be replaced soon.
  *
- * @typedef {object} Store One stored local copy. Each call is a transaction of its own.
+ * @typedef {object} Store One stored local copy. Each call sees or changes it atomically.
  * @property {() => Promise<Header | undefined>} header Undefined before the first commit.
  * @property {(table: Table, keys: string[]) => Promise<any[]>} get
  * @property {(table: Table, range: KeyRange, limit?: number) => Promise<any[]>} list
- * @property {(range: KeyRange, limit?: number) => Promise<any[]>} find Returns a row of `items` for
- *   each byte string in the row's field `lookups` that is in the range, ordered by these strings
- *   and then by the rows' keys.
+ * @property {(range: KeyRange, limit?: number, onHeader?: OnHeader) => Promise<any[]>} find Returns
+ *   a row of `items` for each byte string in the row's field `lookups` that is in the range, ordered
+ *   by these strings and then by the rows' keys.
  * @property {(range: KeyRange, limit?: number) => Promise<string[]>} findKeys Returns the keys of
  *   the rows that `find` would return.
- * @property {(range: KeyRange) => Promise<number>} count Counts the rows that `find` would return.
+ * @property {(range: KeyRange, onHeader?: OnHeader) => Promise<number>} count Counts the rows that
+ *   `find` would return.
  * @property {(header: Header, changes: Changes, durability: Durability) => Promise<boolean>} commit
  *   Stores everything atomically if the stored header has the preceding revision, and otherwise
- *   returns false. A header with `isErased` empties all tables.
+ *   returns false. A header with `isErased` empties all tables. The store may keep fields of its own
+ *   in the header, and updates them in `header`.
  * @property {(lastSeen: () => Header, onEnd: (reason: Error) => void) => void} keepOpen Keeps the
  *   store ready for use. `onEnd` is called if that is no longer possible, or if the store turns out
  *   not to continue the header that `lastSeen` returns.

@@ -211,9 +211,7 @@ class Transaction {
       getAll: (range, limit) =>
         request((store) => rowsIn(store, range).slice(0, limit).map(valueOf)),
       getAllKeys: (range, limit) =>
-        request((store) =>
-          rowsIn(store, range).slice(0, limit).map(({ key }) => key.slice().buffer)
-        ),
+        request((store) => rowsIn(store, range).slice(0, limit).map(keyOf)),
       count: (range) => request((store) => rowsIn(store, range).length),
       openCursor: (range) =>
         request((store, pending) => this.#cursor(pending, rowsIn(store, range))),
@@ -297,6 +295,10 @@ function indexed({ rows }, field, range) {
   }
   return entries.sort((one, other) => compare(one[0], other[0]) || compare(one[1], other[1]))
     .map(([, , row]) => row)
+}
+
+function keyOf({ key }) {
+  return key instanceof Uint8Array ? key.slice().buffer : key
 }
 
 function valueOf(row) {
