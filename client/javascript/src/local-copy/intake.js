@@ -88,12 +88,13 @@ export class Intake {
 
     await this.#write(async (step) => {
       const { state } = step
+      // A new partition has no bases to forget, even if it was edited before its first watch.
+      const mayHaveBases = state.versions || (isPending(state) && state.changes)
       step.forgetTag()
       await history.beginRecovery(step, intact, reset.reason === 'lost')
       state.position = newPosition(reset.cursor)
       state.progress = { received: 0, total: undefined }
-      // A new partition has no bases to forget.
-      state.forgettingAfter = state.versions || isPending(state) ? '' : undefined
+      state.forgettingAfter = mayHaveBases ? '' : undefined
       state.receiptEtag = ABSENT
       if (state.batch) state.batch.hasSkipped = true
     })
