@@ -181,6 +181,15 @@ class Section:
     def devices(self):
         return [table(self.gateway("--no-disk-probe --only absence"), "a device")]
 
+    def features(self):
+        """Runs benches/features with the Python client of this checkout, in a virtual environment."""
+        python = OUTPUT / "venv/bin/python"
+        self.run([sys.executable, "-m", "venv", OUTPUT / "venv"])
+        self.run([python, "-m", "pip", "install", "--quiet", "--requirement", ROOT / "benches/features/requirements.txt"])
+        modules = os.pathsep.join(str(ROOT / folder) for folder in ("", "client/python/src", "tests/clients/python_js"))
+        command = ["env", f"PYTHONPATH={modules}", python, "-B", "-m", "benches.features", self.options.binary]
+        return [table(self.run(command + ["--smallest"] * self.options.smallest), "case")]
+
     def scale(self):
         nodes = "3" if self.options.smallest else "3,30,300"
         return [table(self.run([self.options.benchmarks["scale"], nodes]), "nodes")]
@@ -250,6 +259,7 @@ PAGES = {
     "disk": PERFORMANCE_PAGE,
     "devices": RESULTS_PAGE,
     "backups": RESULTS_PAGE,
+    "features": RESULTS_PAGE,
     "growth": SCALE_PAGE,
     "scale": SCALE_PAGE,
 }
@@ -280,10 +290,10 @@ def parse_options():
     options.binary = (options.binary or build_binary()).resolve()
     is_packaged = options.binary.is_relative_to(STAGING)
     options.build = "as packaged" if is_packaged else f"profile `{options.binary.parent.name}`"
+    needed = {"scale" if name == "scale" else "gateway" for name in options.sections or PAGES if name != "features"}
     if options.benchmarks:
-        needed = {"scale" if name == "scale" else "gateway" for name in options.sections or PAGES}
         options.benchmarks = {name: newest(options.benchmarks, name) for name in needed}
-    else:
+    elif needed:
         options.benchmarks = build_benchmarks()
     if "clients" in (options.sections or PAGES):
         options.application = (options.application or build_application()).resolve()
