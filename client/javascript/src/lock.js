@@ -12,6 +12,7 @@ import {
   LEASE_SECONDS,
   REQUEST_WAIT_MAX_MS,
 } from './limits.js'
+import { Waiter } from './lock-waiters.js'
 import { applyOnLease } from './operations.js'
 import { outlast, warn } from './outage.js'
 import { Partition } from './partition.js'
@@ -44,13 +45,14 @@ export class Lock {
     checkCount('acquire', arguments, 1)
     const { wait = Infinity, signal } = checked('acquire', options, ['wait', 'signal'])
     const until = after(wait)
-    return outlast(
-      { until, signal, report: this.#report },
-      ({ ended }) => this.#claim(wait, until, ended),
-    )
+    return outlast({ until, signal, report: this.#report }, ({ ended }) => {
+      const partition = this.#partition
+      const waiter = new Waiter(Partition.callerOf(partition), partition.key, this.#name)
+      return this.#claim(waiter, wait, until, ended).finally(() => waiter.leave())
+    })
   }
 
-  async #claim(wait, until, signal) {
+  async #claim(waiter, wait, until, signal) {
     for (let lateAnswers = 0; lateAnswers < ATTEMPTS_MAX;) {
       const claim = {
         sortKey: this.#name,
@@ -67,7 +69,11 @@ export class Lock {
         lateAnswers++
       } catch (error) {
         const holder = refusedFor('condition', error)
-        if (!(await this.#awaitRelease(holder.token, until, signal))) {
+        const left = until - performance.now()
+        if (!waiter.isFirst && left > 0) {
+          // Try again after a while even without a turn, so that this call notices an outage.
+          await waiter.awaitTurn(Math.min(left, REQUEST_WAIT_MAX_MS), signal)
+        } else if (!(await this.#awaitRelease(holder.token, until, signal))) {
           throw new LockTimeout(
             `the lock ${JSON.stringify(this.#name)} still has another holder after ${wait} s`,
           )

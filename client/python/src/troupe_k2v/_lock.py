@@ -4,6 +4,7 @@ import math
 import os
 import time
 from collections.abc import Callable
+from concurrent.futures import Future
 from contextlib import suppress
 from typing import Generic, TypeVar
 
@@ -12,9 +13,11 @@ from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
 from ._calls.backoff import Reporter, backoff
 from ._calls.call import InDoubt
-from ._effects import CallQueue, Steps
+from ._effects import Admit, CallQueue, Join, Steps
 from ._errors import K2VError, LockLost, LockTimeout, PreconditionFailed, Unavailable
+from ._lock_waiters import join_waiters
 from ._partition import BasePartition, poll
+from ._signals import reraise_if_from_handler
 from ._transaction import Op, OpResult, write_on_lease
 
 
@@ -97,9 +100,14 @@ class BaseLock(Generic[L]):
         """
         until = math.inf if wait is OMITTED else time.monotonic() + arguments.seconds_or_zero("wait", wait)
         in_doubt = InDoubt()
-        return self._reporter.outlast(until, in_doubt, lambda: self._claim(until, in_doubt))
 
-    def _claim(self, until: float, in_doubt: InDoubt) -> Steps[L | None]:
+        def attempt() -> Steps[L | None]:
+            with join_waiters((self._caller, self._partition.key, self.name)) as turn:
+                return (yield from self._claim(until, in_doubt, turn))
+
+        return self._reporter.outlast(until, in_doubt, attempt)
+
+    def _claim(self, until: float, in_doubt: InDoubt, turn: Future[None]) -> Steps[L | None]:
         op = Op.set(self.name, os.urandom(16).hex(), condition="absent", expires_in=self._seconds)
         while True:
             asked_at, token = _clocks(), None
@@ -120,12 +128,28 @@ class BaseLock(Generic[L]):
             if (remaining := until - time.monotonic()) <= 0:
                 return None
             if token:
-                try:
-                    yield from poll(self._partition, self.name, token, timeout=min(remaining, limits.POLL_REQUEST_MAX))
-                except Unavailable:
-                    # The next attempt to acquire the lock retries until its deadline if the cluster is still
-                    # unavailable.
-                    yield backoff(1, limits.BACKOFF_BASE, limits.BACKOFF_MAX)
+                yield from self._await_chance(turn, token, min(remaining, limits.POLL_REQUEST_MAX))
+
+    def _await_chance(self, turn: Future[None], token: str, seconds: float) -> Steps[None]:
+        """Waits for at most `seconds` until another attempt to acquire the lock is worthwhile.
+
+        The first waiter polls the lock, and the other waiters wait for their `turn`. They too try again after
+        `seconds`, so that a first waiter whose thread or event loop is blocked cannot keep them from a free lock.
+        """
+        if turn.done():
+            try:
+                yield from poll(self._partition, self.name, token, timeout=seconds)
+            except Unavailable:
+                # The next attempt to acquire the lock retries until its deadline if the cluster is still unavailable.
+                yield backoff(1, limits.BACKOFF_BASE, limits.BACKOFF_MAX)
+            return
+
+        # Release the concurrency slot of the failed attempt.
+        yield Admit(None, lambda: seconds)
+        try:
+            yield Join(turn, seconds)
+        except TimeoutError as error:
+            reraise_if_from_handler(error)
 
     def _or_timeout(self, lease: L | None) -> L:
         if lease is None:

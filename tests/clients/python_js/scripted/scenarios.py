@@ -999,6 +999,34 @@ def waiter_polls_until_the_lock_is_free(client: Client) -> None:
     assert client.run(held(20, [None, "denied"]), step("acquire")).last.error == "denied"
 
 
+def waiters_of_one_client_take_turns(client: Client) -> None:
+    for count in (5, 40):
+        # The node checks its polls only at the times of its plans.
+        node = Node()
+        for turn in range(1, count + 1):
+            node.plan(1 + 0.25 * turn, lambda: None)
+        trial = client.run(node, beside=burst(step("hold", 0.2), count))
+        assert not any(trial.results), "a waiter has failed"
+        assert len(node.attempts) <= 6 * count, "a release wakes several waiters"
+        assert max(outcomes[-1].at for outcomes in trial.outcomes) < 1.1 + 0.25 * count, "the lock was idle"
+
+    # The second waiter takes over from a first waiter that has given up or failed.
+    second = step("sleep", 1), step("acquire")
+    for script, wait, result in [([], 2, None), ([Late(2), None, "denied"], 100, "denied")]:
+        trial = client.run(held(5, script), *second, beside=burst(step("acquire", wait=wait), 1, at=0.5))
+        assert trial.last.value and 5 <= trial.last.at < 5.5 and trial.results[1] == result
+
+    # The second waiter keeps its own `wait`.
+    first = [step("sleep", 0.5), step("acquire")]
+    for wait in (0, 5, 100):
+        trial = client.run(held(200), step("sleep", 1), step("acquire", wait=wait), beside=[first])
+        assert trial.last.result is None and 1 + wait <= trial.last.at < 2.5 + wait
+
+    # A first waiter that is stuck delays the second waiter by no more than the length of a poll.
+    trial = client.run(held(5, [None, "frozen"]), *second, beside=[first])
+    assert trial.last.value and trial.last.at < min(62, trial.outcomes[1][-1].at)
+
+
 def lease_counts_from_before_its_request(client: Client) -> None:
     checks = step("sleep", 24), step("is_held"), step("sleep", 2), step("is_held")
     assert client.run(Node([Late(5)]), step("acquire"), *checks).results == [1, True, False]
