@@ -138,8 +138,9 @@ benchmarks() {
     binaries
     cargo test --workspace --no-run --bench gateway --bench committer --bench neighbours --bench scale
     cargo build --workspace --bin bench-application
-    # The benchmark downloads etcd, NATS, Redis and PostgreSQL itself, with apt.
-    provide iproute2 || true
+    # The benchmark downloads etcd, NATS, Redis and PostgreSQL itself, with apt. Its section `features` creates a virtual
+    # environment for Python.
+    provide iproute2 python3-venv || true
     provide_conda garage || true
     # The current clients stand in for older clients. If they cannot be packaged here, the benchmark cannot package its
     # own clients either, and skips them.

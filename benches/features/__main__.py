@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import nullcontext
 from pathlib import Path
 
-from . import administration, coordination, expiry, large_values, partitions, watches
+from . import administration, commands, coordination, expiry, large_values, partitions, watches
 from .comparison import HEAD, Scale
 from .servers import Servers, start_redis, start_troupe
 
@@ -29,7 +29,8 @@ def rows(binary: Path, redis: Servers | None, has_node: bool, scale: Scale) -> I
         yield from coordination.acknowledgements(troupe, scale)
         yield from coordination.contended_lock(troupe, scale)
         yield from partitions.batch(troupe, scale)
-        yield from partitions.export(troupe, scale)
+        yield from partitions.reads(troupe, scale)
+        yield from commands.resolve_all(troupe, scale)
         yield from expiry.touch(troupe, scale)
         yield from expiry.mass_expiry(troupe, scale)
 

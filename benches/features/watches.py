@@ -4,6 +4,7 @@ import asyncio
 import gzip
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import aclosing, closing
+from itertools import takewhile
 
 import redis.asyncio  # type: ignore[import-not-found, unused-ignore]
 from troupe_k2v import AsyncBucket, Bucket, ItemChanged, Ready, Write
@@ -17,20 +18,20 @@ TOPIC = "announcements"
 WRITES = 5
 
 
+def initial_items(bucket: Bucket, prefix: str) -> dict[str, bytes | None]:
+    """Watches a prefix until the watch is ready, and returns the values by their sort keys."""
+    with closing(bucket.watch(prefix=prefix)) as changes:
+        listing = takewhile(lambda change: not isinstance(change, Ready), changes)
+        return {change.item.sort_key: change.item.value() for change in listing if isinstance(change, ItemChanged)}
+
+
 def first_sync(troupe: Troupe, scale: Scale) -> Iterator[str]:
     count = scale.size(10_000, 100)
     notes = {f"note/{number:06}": note(number) for number in range(count)}
-    troupe.fill(Write("sync", key, value) for key, value in notes.items())
+    troupe.fill(Write("sync/notes", key, value) for key, value in notes.items())
 
     def sync(bucket: Bucket) -> None:
-        received = set()
-        with closing(bucket.watch(["sync"])) as changes:
-            for change in changes:
-                if isinstance(change, ItemChanged):
-                    received.add(change.item.sort_key)
-                elif isinstance(change, Ready):
-                    break
-        assert received == notes.keys()
+        assert initial_items(bucket, "sync/") == notes
 
     content = b"".join(key.encode() + value for key, value in notes.items())
     yield scale.compare(
