@@ -10,7 +10,7 @@ from pathlib import Path
 import redis  # type: ignore[import-not-found, unused-ignore]
 
 from .comparison import Scale
-from .servers import Servers, Troupe, cpu_seconds
+from .servers import WAIT_SECONDS_MAX, Servers, Troupe, cpu_seconds
 
 LARGE_BYTES = 900_000
 DEBIAN_MODULES = Path("/usr/share/nodejs")
@@ -34,7 +34,7 @@ def in_python(troupe: Troupe, redis_server: Servers, scale: Scale) -> Iterator[s
 
         return servers.cpu_time(repeat, calls).total
 
-    with redis.Redis.from_url(redis_server.url) as client:
+    with redis.Redis.from_url(redis_server.url, socket_timeout=WAIT_SECONDS_MAX) as client:
         ours = partial(run, troupe, lambda: partition.set("python", value), lambda: partition.get("python").value())
         theirs = partial(run, redis_server, lambda: client.set("python", value), lambda: client.get("python"))
         yield from _compare("Python", ours, theirs, scale)

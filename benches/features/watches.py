@@ -3,19 +3,21 @@
 import asyncio
 import gzip
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import aclosing, closing
+from contextlib import aclosing, closing, contextmanager
+from functools import partial
 from itertools import takewhile
+from urllib.parse import urlsplit
 
-import redis.asyncio  # type: ignore[import-not-found, unused-ignore]
+import redis  # type: ignore[import-not-found, unused-ignore]
 from troupe_k2v import AsyncBucket, Bucket, ItemChanged, Ready, Write
 
-from .comparison import Scale
+from .comparison import Measurement, Scale
 from .notes import note
 from .relay import downloaded_bytes
 from .servers import WAIT_SECONDS_MAX, Servers, Troupe
 
 TOPIC = "announcements"
-WRITES = 5
+WRITES = 3
 
 
 def initial_items(bucket: Bucket, prefix: str) -> dict[str, bytes | None]:
@@ -54,40 +56,39 @@ def fan_out(troupe: Troupe, redis_server: Servers, scale: Scale) -> Iterator[str
                     yield None
 
     async def subscribe() -> AsyncIterator[bytes | None]:
-        async with redis.asyncio.Redis.from_url(redis_server.url) as client, client.pubsub() as subscription:
-            await subscription.subscribe(TOPIC)
-            async for message in subscription.listen():
-                yield message["data"] if message["type"] == "message" else None
+        # A thousand instances of redis-py's client would take long to create. A note contains no line break.
+        address = urlsplit(redis_server.url)
+        reader, writer = await asyncio.open_connection(address.hostname, address.port)
+        with closing(writer):
+            writer.write(f"SUBSCRIBE {TOPIC}\r\n".encode())
+            await reader.readuntil(b":1\r\n")
+            yield None
+            async for line in reader:
+                yield line.rstrip()
 
-    def set_item(value: bytes) -> None:
-        troupe.bucket[TOPIC].set("latest", value)
-
-    with redis.Redis.from_url(redis_server.url) as publisher:
-        yield scale.compare(
-            "servers' µs per delivery",
-            (f"one write to {watchers} watchers", lambda: _deliver(troupe, watchers, watch, set_item)),
-            (
-                "Redis's `PUBLISH`",
-                lambda: _deliver(redis_server, watchers, subscribe, lambda value: publisher.publish(TOPIC, value)),
-            ),
-        )
+    with (
+        redis.Redis.from_url(redis_server.url, socket_timeout=WAIT_SECONDS_MAX) as publisher,
+        _audience(troupe, watchers, watch, partial(troupe.bucket[TOPIC].set, "latest")) as ours,
+        _audience(redis_server, watchers, subscribe, partial(publisher.publish, TOPIC)) as theirs,
+    ):
+        case = f"one write to {watchers} watchers"
+        yield scale.compare("servers' µs per delivery", (case, ours), ("Redis's `PUBLISH`", theirs))
 
 
-def _deliver(
-    servers: Servers, watchers: int, listen: Callable[[], AsyncIterator[bytes | None]], write: Callable[[bytes], object]
-) -> float:
-    """Returns the servers' CPU time for delivering one value to one of `watchers` listeners.
+@contextmanager
+def _audience(
+    servers: Servers, size: int, listen: Callable[[], AsyncIterator[bytes | None]], write: Callable[[bytes], object]
+) -> Iterator[Measurement]:
+    """Connects `size` listeners, and provides a measurement of the servers' CPU time for one delivery to one listener.
 
     `listen` yields `None` once it is connected, and then each value that `write` sends.
     """
 
-    async def receive(listener: AsyncIterator[bytes | None], expected: bytes | None) -> None:
-        while await anext(listener) != expected:
-            pass
-
     async def all_receive(expected: bytes | None) -> None:
         async with asyncio.timeout(WAIT_SECONDS_MAX):
-            await asyncio.gather(*(receive(listener, expected) for listener in listeners))
+            for listener in listeners:
+                while await anext(listener) != expected:
+                    pass
 
     def deliver() -> None:
         for value in map(note, range(WRITES)):
@@ -96,6 +97,6 @@ def _deliver(
 
     # Closing the runner closes the listeners.
     with asyncio.Runner() as runner:
-        listeners = [listen() for _ in range(watchers)]
+        listeners = [listen() for _ in range(size)]
         runner.run(all_receive(None))
-        return servers.cpu_time(deliver, WRITES * watchers).servers
+        yield lambda: servers.cpu_time(deliver, WRITES * size).servers
