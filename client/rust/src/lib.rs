@@ -182,7 +182,6 @@ mod item;
 mod json;
 pub mod limits;
 mod lock;
-mod lock_waiters;
 mod nonce;
 mod op;
 mod outage;
