@@ -258,10 +258,12 @@ impl ContinuousBackup {
                 (_, in_force) = leases.in_force().await?;
             }
             let shipper = self.other_shipper(&in_force);
-            let has_strangers = in_force.iter().any(|it| self.is_stranger(it, reached));
+            let has_unknown_holders = in_force
+                .iter()
+                .any(|it| self.has_unknown_holder(it, reached));
             if shipper.is_none()
-                && has_strangers
-                && !self.outlasts_strangers(&leases, reached).await?
+                && has_unknown_holders
+                && !self.outlasts_unknown_holders(&leases, reached).await?
             {
                 continue;
             }
@@ -293,7 +295,7 @@ impl ContinuousBackup {
 
     /// Returns whether `lease` may belong to the continuous backup of a cluster of which this
     /// cluster is a clone. `reached` is [`Memory::reached`].
-    fn is_stranger(&self, lease: &Lease, reached: &BTreeSet<NodeId>) -> bool {
+    fn has_unknown_holder(&self, lease: &Lease, reached: &BTreeSet<NodeId>) -> bool {
         match lease.purpose {
             Purpose::Ship(node) if node == self.service.node => {
                 DirectoryId::of_run(lease.run) != self.directory
@@ -303,12 +305,12 @@ impl ContinuousBackup {
         }
     }
 
-    /// Waits until the leases of [strangers](Self::is_stranger) have gone stale, and returns `true`.
-    /// Returns `false` as soon as another node renews such a lease.
+    /// Waits until the leases of [unknown holders](Self::has_unknown_holder) have gone stale, and
+    /// returns `true`. Returns `false` as soon as another node renews such a lease.
     ///
     /// Fails with `BackupError::Diverged` if a lease is renewed under this node's own id, which
     /// proves that the node runs twice.
-    async fn outlasts_strangers(
+    async fn outlasts_unknown_holders(
         &self,
         leases: &Leases<'_>,
         reached: &BTreeSet<NodeId>,
@@ -318,7 +320,7 @@ impl ContinuousBackup {
             self.location
         );
         let Some(renewed) = leases
-            .await_renewal(|it| self.is_stranger(it, reached))
+            .await_renewal(|it| self.has_unknown_holder(it, reached))
             .await?
         else {
             return Ok(true);

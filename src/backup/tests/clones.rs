@@ -22,12 +22,12 @@ const COPY: RunId = RunId(2 << 32);
 /// Long enough for every lease to be renewed or to go stale, and for two heartbeats.
 const WHILE: Duration = Duration::from_secs(250);
 
-/// Runs the continuous backup of `node` until `story` ends.
+/// Runs the continuous backup of `node` until `test` ends.
 async fn shipping<T>(
     node: &Node,
     directory: RunId,
     folder: &Path,
-    story: impl AsyncFnOnce(&Progress<BackupStatus>) -> T,
+    test: impl AsyncFnOnce(&Progress<BackupStatus>) -> T,
 ) -> T {
     let status = Progress::new(BackupStatus::starting());
     let backup = ContinuousBackup {
@@ -41,7 +41,7 @@ async fn shipping<T>(
     };
     tokio::select! {
         () = backup.run() => panic!("it runs for ever"),
-        result = story(&status) => result,
+        result = test(&status) => result,
     }
 }
 
@@ -70,9 +70,9 @@ async fn runs(folder: &Path) -> BTreeSet<RunId> {
         .unwrap()
 }
 
-/// Runs `story` with two single nodes that have the same node id and cluster id, as a copy and its
+/// Runs `test` with two single nodes that have the same node id and cluster id, as a copy and its
 /// original do.
-fn with_twins(story: impl AsyncFnOnce(&Node, &Node, &Path)) {
+fn with_twins(test: impl AsyncFnOnce(&Node, &Node, &Path)) {
     with_paused_time(async {
         // A cluster's id is derived from the millisecond in which it is founded.
         let id = |engines: &Engines| engines.nodes[0].control.snapshot().cluster;
@@ -85,7 +85,7 @@ fn with_twins(story: impl AsyncFnOnce(&Node, &Node, &Path)) {
         create_mail(&original.nodes[0]).await;
         create_mail(&copy.nodes[0]).await;
         let folder = tempfile::tempdir().unwrap();
-        story(&original.nodes[0], &copy.nodes[0], folder.path()).await;
+        test(&original.nodes[0], &copy.nodes[0], folder.path()).await;
     });
 }
 
