@@ -203,11 +203,7 @@ impl Search<'_> {
         let filter = PartitionFilter::Items(partition, BTreeSet::from([sort_key]));
         let (chunks, _) = filter.chunks(self.repository, baseline).await?;
         for chunk in chunks {
-            if let Some(record) = self
-                .options
-                .find_in(self.repository, Name::Items(chunk))
-                .await?
-            {
+            if let Some(record) = self.options.last_of(self.repository.chunk(chunk).await?) {
                 return Ok(Some(record));
             }
         }
@@ -235,14 +231,18 @@ impl Search<'_> {
 }
 
 impl HistoryOptions {
-    /// Returns the item's last record in a chunk or a change object.
+    /// Returns the item's last record in the change object `name`.
     async fn find_in(
         &self,
         repository: &Repository,
         name: Name,
     ) -> Result<Option<Record>, BackupError> {
-        let records: Vec<Record> = repository.get(name).await?;
+        Ok(self.last_of(repository.get(name).await?))
+    }
+
+    /// Returns the item's last record among `records`.
+    fn last_of(&self, records: Vec<Record>) -> Option<Record> {
         let key = (&self.partition, &self.sort_key);
-        Ok(records.into_iter().rfind(|record| record.key() == key))
+        records.into_iter().rfind(|record| record.key() == key)
     }
 }

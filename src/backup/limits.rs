@@ -5,13 +5,38 @@ use std::ops::Range;
 use std::time::Duration;
 
 /// The average size of a chunk (a repository object with scanned items) before compression. This is
-/// a trade-off: one changed item makes the next scan upload about two chunks, and each chunk costs
-/// one request to the repository.
+/// a trade-off: one changed item makes the next scan read about two chunks, and each chunk costs
+/// requests to the repository.
 pub(crate) const CHUNK_BYTES: u64 = if cfg!(test) { 256 } else { 256 << 10 };
 
 /// The maximum size of a group of consecutive partitions that a scan stores together. A single
 /// partition of at least this size is split into several chunks.
 pub(crate) const PARTITION_GROUP_BYTES_MAX: u64 = 4 * CHUNK_BYTES;
+
+/// The maximum number of layers of a chunk, which a restore downloads together. At this limit, a
+/// new delta absorbs the previous delta. A delta with more bases is treated as damaged.
+pub(crate) const LAYERS_MAX: usize = 6;
+
+/// A delta absorbs its newest base unless it takes more than this multiple of its own size from
+/// that base. A higher ratio gives chunks fewer layers, but uploads each item more often.
+pub(crate) const LAYER_RATIO: u64 = 2;
+
+/// The maximum total size of a chunk's layers, as a multiple of the chunk's size. This bounds the
+/// space, and the memory of a restore, that overwritten and deleted items take.
+pub(crate) const LAYER_BYTES_FACTOR_MAX: u64 = 2;
+
+/// For how many UTC days new backups may build on a layer that contains an overwritten or deleted
+/// value. This extends the time until a prune erases such a value, so the value is small.
+pub(crate) const DROPPED_DAYS_MAX: u64 = 7;
+
+/// The number of hashes by which a scan finds the earlier version of a chunk. If 1 % of the items
+/// have changed, the search fails for less than one chunk in 10,000, which is then stored whole.
+pub(crate) const ANCHORS: usize = 3;
+
+/// The number of objects that a baseline may list for the sake of deltas. The scan stores all
+/// further chunks whole. This bounds the memory for the chunk map, and leaves seven eighths of a
+/// baseline's [`OBJECT_BYTES_MAX`] for the ids of chunks.
+pub(crate) const DELTA_OBJECTS_MAX: usize = if cfg!(test) { 1 << 7 } else { 1 << 20 };
 
 /// The estimated overhead of an item or a key in bytes, which size estimates add to the actual
 /// length.
@@ -122,7 +147,8 @@ pub(crate) const INHERITED_RUNS_MAX: usize = if cfg!(test) { 6 } else { 1000 };
 pub(crate) const CHANGE_OBJECTS_MAX: u64 = 1 << 24;
 
 /// The maximum number of backups that are searched when a node looks for the newest continuous
-/// backup, or when a restore looks for a substitute for a damaged manifest or catalog.
+/// backup, when a scan looks for its parent, or when a restore looks for a substitute for a damaged
+/// manifest or catalog.
 pub(crate) const PREDECESSORS_MAX: usize = 100;
 
 /// How often a continuous backup writes a manifest although nothing has changed.

@@ -345,9 +345,9 @@ impl Needed {
                 *end = numbers.end.max(*end);
             }
             if self.items.insert(bucket.scan.baseline) {
-                let Baseline { chunks, lists } =
+                let Baseline { chunks, others } =
                     repository.get(Name::Items(bucket.scan.baseline)).await?;
-                self.items.extend(chunks.into_iter().chain(lists));
+                self.items.extend(chunks.into_iter().chain(others));
             }
         }
 

@@ -376,12 +376,11 @@ impl Verifier<'_> {
     }
 
     async fn faults_of_baseline(&mut self, name: Name) -> Result<Vec<Name>, BackupError> {
-        let Some(Baseline { chunks, lists }) = self.note(name, self.repository.get(name).await)?
-        else {
+        let Some(baseline) = self.note::<Baseline>(name, self.repository.get(name).await)? else {
             return Ok(vec![name]);
         };
         let mut errors = Vec::new();
-        for name in chunks.into_iter().chain(lists).map(Name::Items) {
+        for name in baseline.objects() {
             errors.extend(self.is_faulty(name).await?.then_some(name));
         }
         Ok(errors)

@@ -4,7 +4,7 @@
 //!
 //! | objects | checked by | repaired by |
 //! |---|---|---|
-//! | chunks | each scan that reuses them, with a [`ChunkAudit`] | the same scan, which uploads the chunk again |
+//! | chunks, with their bases and fingerprints | each scan that reuses them, with a [`ChunkAudit`] | the same scan, which uploads the chunk again |
 //! | change objects and the catalog | [`verify_periodically`], beside a continuous backup | the next run, which scans all buckets |
 
 use crate::error::BackupError;

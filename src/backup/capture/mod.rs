@@ -13,6 +13,8 @@
 
 mod audit;
 mod changes;
+mod chunks;
+mod delta;
 mod scan;
 
 use super::catalog::{BucketEntry, Catalog};
@@ -28,6 +30,7 @@ use super::limits::{
 use super::meter::Meter;
 use super::record::BackupTime;
 use super::repository::claim::{ClaimRights, Marker};
+use super::repository::layer::has_deltas;
 use super::repository::lease::{Leases, Purpose};
 use super::repository::names::{
     Backup, BucketBackup, Contents, Followed, Manifest, ManifestBody, Name, Scan,
@@ -36,6 +39,7 @@ use super::repository::order::PointInTime;
 use super::repository::{Repository, intact};
 use audit::{ChunkAudit, verify_periodically};
 use changes::{ChangeReader, ChangeWriter};
+use chunks::{ChunkStore, find_parents};
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -368,7 +372,17 @@ impl<'a> BackupRun<'a> {
             ..
         } = self;
         self.exclude_prunes().await?;
-        let buckets = orders.iter().map(|order| order.bucket).collect();
+        let buckets: Vec<BucketId> = orders.iter().map(|order| order.bucket).collect();
+
+        // A continuous backup writes no deltas, because they would keep deleted values in its
+        // repository for longer.
+        let writes_deltas =
+            self.shipper.is_none() && has_deltas(cluster.ask(Request::ActiveFormat).await?);
+        let parents = if writes_deltas {
+            find_parents(leases.repository, &buckets).await?
+        } else {
+            BTreeMap::new()
+        };
         meter.begin("Reading items", cluster.ask(Request::Count(buckets)).await?);
 
         let audit = &ChunkAudit::new(leases.repository);
@@ -381,10 +395,14 @@ impl<'a> BackupRun<'a> {
         } in orders
         {
             let _permit = permits[usize::from(is_urgent)].acquire().await;
+            let mut chunks = ChunkStore::new(leases.repository, audit, bucket, day);
+            if writes_deltas {
+                chunks.enable_deltas(parents.get(&bucket)).await?;
+            }
             let scanner = Scanner {
                 cluster,
                 repository: leases.repository,
-                audit,
+                chunks,
                 meter,
                 bucket,
                 day,

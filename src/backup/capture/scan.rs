@@ -8,7 +8,7 @@
 //! items, without an earlier manifest and without the private key. A large partition is split in
 //! the same way by sort key, and its id identifies an object that lists its chunks.
 
-use super::audit::ChunkAudit;
+use super::chunks::{ChunkStore, StoredChunk};
 use crate::cluster::Cluster;
 use crate::cluster::request::{Keys, ListedPartition};
 use crate::error::BackupError;
@@ -18,11 +18,9 @@ use crate::limits::{
 };
 use crate::meter::Meter;
 use crate::record::Record;
-use crate::repository::encryption::Recipient;
-use crate::repository::names::{Baseline, Name, ObjectId, Scan};
-use crate::repository::{Repository, intact};
+use crate::repository::Repository;
+use crate::repository::names::{Name, ObjectId, Scan};
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
-use serde::Serialize;
 use siphasher::sip::SipHasher13;
 use std::pin::pin;
 use tokio::sync::Semaphore;
@@ -31,7 +29,7 @@ use troupe_base::ids::{BucketId, PartitionKey};
 pub(super) struct Scanner<'a> {
     pub(super) cluster: Cluster<'a>,
     pub(super) repository: &'a Repository,
-    pub(super) audit: &'a ChunkAudit<'a>,
+    pub(super) chunks: ChunkStore<'a>,
     pub(super) meter: &'a Meter,
     pub(super) bucket: BucketId,
     /// The UTC day on which the scan was requested.
@@ -42,12 +40,20 @@ pub(super) struct Scanner<'a> {
 /// included because it changes when an item expires.
 type Version = (PartitionKey, u64, u64);
 
+/// The objects that store a group of partitions.
+struct StoredGroup {
+    chunks: Vec<StoredChunk>,
+    /// The object that lists the ids of `chunks`, unless the group's own id identifies its chunk.
+    list: Option<ObjectId>,
+}
+
 impl Scanner<'_> {
     pub(super) async fn scan(&self, first_changes: u64) -> Result<Scan, BackupError> {
         let reads = &Semaphore::new(REQUESTS_MAX);
         let mut items = 0;
         let mut bytes = 0;
-        let mut baseline = Baseline::default();
+        let mut chunks = Vec::new();
+        let mut lists = Vec::new();
         let stored = self.groups().map_ok(|group| async move {
             let stored = match self.find(&group).await? {
                 Some(stored) => stored,
@@ -63,17 +69,12 @@ impl Scanner<'_> {
         while let Some((group, part)) = stored.try_next().await? {
             items += group.iter().map(|partition| partition.items).sum::<u64>();
             bytes += group.iter().map(|partition| partition.bytes).sum::<u64>();
-            baseline.chunks.extend(part.chunks);
-            baseline.lists.extend(part.lists);
+            chunks.extend(part.chunks);
+            lists.extend(part.list);
         }
 
-        let id = self.put_ids(self.id("base", &baseline), &baseline).await?;
-        // Check the chunks, because the disk may have been swapped during the scan. Later checks
-        // before a manifest look up only the baseline, not its chunks.
-        let chunks = baseline.chunks.iter().copied().map(Name::Items);
-        self.repository.check_present(chunks).await?;
         Ok(Scan {
-            baseline: id,
+            baseline: self.chunks.put_baseline(chunks, lists).await?,
             day: self.day,
             inherited: Vec::new(),
             first_changes,
@@ -107,9 +108,9 @@ impl Scanner<'_> {
         })
     }
 
-    /// Looks up a group of partitions in the repository, and returns the ids of its objects.
-    /// Returns `None` if an object is missing or damaged, or if the replicas disagree on a partition's digest.
-    async fn find(&self, group: &[ListedPartition]) -> Result<Option<Baseline>, BackupError> {
+    /// Looks up a group of partitions in the repository. Returns `None` if one of its chunks cannot
+    /// be reused, or if the replicas disagree on a partition's digest.
+    async fn find(&self, group: &[ListedPartition]) -> Result<Option<StoredGroup>, BackupError> {
         let version = |partition: &ListedPartition| {
             Some((partition.key.clone(), partition.digest?, partition.items))
         };
@@ -117,36 +118,45 @@ impl Scanner<'_> {
             return Ok(None);
         };
 
-        let chunk = self.id("group", &versions);
-        let list = self.id("list", &versions);
-        let found = if self.audit.is_reusable(chunk, self.day).await? {
-            Baseline {
+        let found = match self.chunks.find(self.chunks.id("group", &versions)).await? {
+            Some(chunk) => Some(StoredGroup {
                 chunks: vec![chunk],
-                lists: Vec::new(),
-            }
-        } else if let Some(chunks) = self
-            .repository
-            .get_if_intact::<Vec<ObjectId>>(Name::Items(list))
-            .await?
-            && self.audit.are_reusable(&chunks, self.day).await?
-        {
-            Baseline {
-                chunks,
-                lists: vec![list],
-            }
-        } else {
+                list: None,
+            }),
+            None => self.find_listed(self.chunks.id("list", &versions)).await?,
+        };
+
+        if found.is_some() {
+            self.meter
+                .advance(group.iter().map(|partition| partition.items).sum());
+        }
+        Ok(found)
+    }
+
+    /// Looks up the object `list` and all chunks that it lists.
+    async fn find_listed(&self, list: ObjectId) -> Result<Option<StoredGroup>, BackupError> {
+        let name = Name::Items(list);
+        let Some(ids): Option<Vec<ObjectId>> = self.repository.get_if_readable(name).await? else {
             return Ok(None);
         };
 
-        self.meter
-            .advance(group.iter().map(|partition| partition.items).sum());
-        Ok(Some(found))
+        let lookups = stream::iter(ids).map(|id| self.chunks.find(id));
+        let mut lookups = lookups.buffered(LOOKUPS_MAX);
+        let mut chunks = Vec::new();
+        while let Some(found) = lookups.try_next().await? {
+            let Some(chunk) = found else { return Ok(None) };
+            chunks.push(chunk);
+        }
+        Ok(Some(StoredGroup {
+            chunks,
+            list: Some(list),
+        }))
     }
 
     /// Reads the items of a group of partitions from the cluster, uploads them as chunks, and
     /// returns the ids of the objects. The ids are computed from the items that were actually read,
     /// which may be newer than the index entries in `group`.
-    async fn store(&self, group: &[ListedPartition]) -> Result<Baseline, BackupError> {
+    async fn store(&self, group: &[ListedPartition]) -> Result<StoredGroup, BackupError> {
         let is_large = group
             .iter()
             .any(|partition| weight(partition) >= PARTITION_GROUP_BYTES_MAX);
@@ -183,8 +193,9 @@ impl Scanner<'_> {
             digests.push((digest, record.values.len()));
             records.push(record);
             if is_last {
-                chunks.push(self.put_chunk(self.id("part", &digests), &records).await?);
-                records = Vec::new();
+                let id = self.chunks.id("part", &digests);
+                let records = std::mem::take(&mut records);
+                chunks.push(self.chunks.put(id, records, &digests).await?);
                 digests = Vec::new();
                 bytes = 0;
             }
@@ -192,51 +203,27 @@ impl Scanner<'_> {
         };
         self.cluster.read(self.bucket, &reads, add).await?;
 
-        let is_split = !chunks.is_empty();
+        // A group's id does not say which items have expired, and two scans can disagree on that. A
+        // base of deltas needs an exact id, so a group with expiring values gets a list too.
+        let mut values = records.iter().flat_map(|record| &record.values).flatten();
+        let needs_exact_id =
+            self.chunks.writes_deltas() && values.any(|value| value.expires_ms.is_some());
+        let is_listed = !chunks.is_empty() || needs_exact_id;
         if !records.is_empty() {
-            let id = if is_split {
-                self.id("part", &digests)
+            let id = if is_listed {
+                self.chunks.id("part", &digests)
             } else {
-                self.id("group", &versions)
+                self.chunks.id("group", &versions)
             };
-            chunks.push(self.put_chunk(id, &records).await?);
+            chunks.push(self.chunks.put(id, records, &digests).await?);
         }
-        let lists = if is_split {
-            vec![self.put_ids(self.id("list", &versions), &chunks).await?]
-        } else {
-            Vec::new()
-        };
-        Ok(Baseline { chunks, lists })
-    }
 
-    async fn put_chunk(&self, id: ObjectId, records: &[Record]) -> Result<ObjectId, BackupError> {
-        if !self.audit.is_reusable(id, self.day).await? {
-            self.repository
-                .put_private(Name::Items(id), &records)
-                .await?;
+        let list = is_listed.then(|| self.chunks.id("list", &versions));
+        if let Some(list) = list {
+            let ids: Vec<ObjectId> = chunks.iter().map(|chunk| chunk.id).collect();
+            self.chunks.put_unencrypted(list, &ids).await?;
         }
-        Ok(id)
-    }
-
-    async fn put_ids(&self, id: ObjectId, ids: &impl Serialize) -> Result<ObjectId, BackupError> {
-        if intact(self.repository.content(Name::Items(id)).await)?.is_none() {
-            self.repository.put(Name::Items(id), ids).await?;
-        }
-        Ok(id)
-    }
-
-    /// Computes an object id by hashing `kind`, the recipient, the bucket id and `versions`.
-    ///
-    /// The recipient is included so that a backup never reuses an object that was encrypted to an
-    /// earlier key. The digests in `versions` are hashes of dots (write identifiers), not of
-    /// values, so an id cannot be used to confirm a guessed value.
-    fn id(&self, kind: &str, versions: &impl Serialize) -> ObjectId {
-        ObjectId::of(&(
-            kind,
-            self.repository.recipient.as_ref().map(Recipient::as_str),
-            self.bucket,
-            versions,
-        ))
+        Ok(StoredGroup { chunks, list })
     }
 }
 

@@ -114,6 +114,7 @@ impl BackupService {
                 })
             }
             Request::Now => encode(&latest()?.0),
+            Request::ActiveFormat => encode(&control.snapshot().format.active),
             Request::Count(buckets) => {
                 let totals = replicas.bucket_totals(buckets).await.held;
                 encode(

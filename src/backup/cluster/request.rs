@@ -104,6 +104,9 @@ pub(crate) enum Request {
     /// backed-up bucket, the buckets that restores have recreated from it, and the optional target
     /// bucket. The response is a `Vec<(String, Permissions)>`.
     Denied(BucketEntry, Option<BucketId>),
+    /// Reads the cluster's active format version. The response is a
+    /// [`troupe_base::format::FormatVersion`].
+    ActiveFormat,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -207,6 +210,7 @@ impl BackupRequest {
         match self.0 {
             Request::Describe { .. }
             | Request::Now
+            | Request::ActiveFormat
             | Request::Count(_)
             | Request::Partitions { .. }
             | Request::Items { .. }
@@ -245,6 +249,7 @@ impl BackupRequest {
     pub fn summary(&self) -> Option<String> {
         Some(match &self.0 {
             Request::Now
+            | Request::ActiveFormat
             | Request::Count(_)
             | Request::PauseBatches { .. }
             | Request::Release { .. }

@@ -8,11 +8,16 @@
 //! ```text
 //! authentication key  HMAC(private key as text, "troupe backup authentication")
 //! as text             hex(key ‖ the first 4 bytes of HMAC(key, "recipient " ‖ public key as text))
+//! hash key            the first 16 bytes of HMAC(key, "hash key " ‖ salt); the key is zero without a recipient
 //! ```
 
+use super::Repository;
 use crate::error::BackupError;
+use crate::record::encode;
 use hmac::{Hmac, KeyInit, Mac};
+use serde::Serialize;
 use sha2::Sha256;
+use siphasher::sip::SipHasher24;
 use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
@@ -38,6 +43,18 @@ struct PrivateKey {
 
 #[derive(Clone, Copy)]
 pub(crate) struct AuthKey([u8; 32]);
+
+impl Repository {
+    /// Returns a hasher for the hashes of items that are stored unencrypted. If the repository has
+    /// a recipient, only holders of its authentication key can compute these hashes. Hashes with
+    /// different values of `salt` cannot be linked without that key.
+    pub(crate) fn hasher(&self, salt: &impl Serialize) -> SipHasher24 {
+        let auth_key = self.recipient.as_ref().map(|recipient| recipient.auth_key);
+        let message = [b"hash key ", &encode(salt)[..]].concat();
+        let key = auth_key.unwrap_or(AuthKey([0; 32])).tag(&message);
+        SipHasher24::new_with_key(&std::array::from_fn(|at| key[at]))
+    }
+}
 
 impl Recipient {
     /// Parses the age public key `text` and its authentication key. `auth_key` must be the matching

@@ -2,6 +2,7 @@
 
 pub(crate) mod claim;
 pub(crate) mod encryption;
+pub(crate) mod layer;
 pub(crate) mod lease;
 pub(crate) mod location;
 pub(crate) mod names;
@@ -220,6 +221,17 @@ impl Repository {
         intact(self.get(name).await)
     }
 
+    /// Reads an object like [`Repository::get_if_intact`], but also returns `None` if it is an
+    /// unreadable file. A new backup can do without such an object, and must not fail because of it.
+    pub(crate) async fn get_if_readable<T: DeserializeOwned>(
+        &self,
+        name: Name,
+    ) -> Result<Option<T>, BackupError> {
+        let object = self.download_or_damaged(name).await;
+        let content = intact(object.and_then(|object| self.unpack(name, &object)))?;
+        Ok(content.and_then(|content| decode(&content)))
+    }
+
     /// Reads the body of a manifest without authenticating it, so that manifests written with any
     /// key can be read. Returns `None` if the manifest is missing, damaged or has a different
     /// cluster id.
@@ -244,19 +256,23 @@ impl Repository {
     }
 
     /// Downloads the object `name`, checks it without decrypting it, and returns its stored size.
-    ///
-    /// A file that exists but cannot be read counts as damaged, because that is how a disk reports
-    /// a bad sector, and how Btrfs and ZFS report a flipped bit.
+    /// An unreadable file counts as damaged.
     pub(crate) async fn check_intact(&self, name: Name) -> Result<u64, BackupError> {
-        let is_folder = matches!(self.storage, Storage::Folder(_));
-        let object = match self.download(name).await {
-            Err(BackupError::Store { .. }) if is_folder && self.has(name).await? => {
-                return Err(BackupError::Damaged(name.to_string()));
-            }
-            object => object?,
-        };
+        let object = self.download_or_damaged(name).await?;
         self.authentic_body(name, &object)?;
         Ok(object.len() as u64)
+    }
+
+    /// Downloads the object `name`. A file that exists but cannot be read counts as damaged, because
+    /// that is how a disk reports a bad sector, and how Btrfs and ZFS report a flipped bit.
+    async fn download_or_damaged(&self, name: Name) -> Result<Vec<u8>, BackupError> {
+        let is_folder = matches!(self.storage, Storage::Folder(_));
+        match self.download(name).await {
+            Err(BackupError::Store { .. }) if is_folder && self.has(name).await? => {
+                Err(BackupError::Damaged(name.to_string()))
+            }
+            object => object,
+        }
     }
 
     async fn download(&self, name: Name) -> Result<Vec<u8>, BackupError> {
@@ -295,20 +311,14 @@ impl Repository {
         Ok(None)
     }
 
-    /// Returns the names of the catalog, chunks, chunk lists and change objects that a backup
-    /// needs. The result omits the manifest, the contents object and the baselines, which this
-    /// function has already read.
+    /// Returns the names of the catalog and the change objects that a backup needs, and of the
+    /// objects that its baselines list. The result omits the manifest, the contents object and the
+    /// baselines, which this function has already read.
     pub(crate) async fn needed(&self, manifest: Manifest) -> Result<Vec<Name>, BackupError> {
         let mut names = vec![Name::Catalog(manifest.run, manifest.contents)];
         for bucket in self.backup(manifest).await?.buckets() {
-            let Baseline { chunks, lists } = self.get(Name::Items(bucket.scan.baseline)).await?;
-            names.extend(
-                chunks
-                    .into_iter()
-                    .chain(lists)
-                    .map(Name::Items)
-                    .chain(bucket.changes()),
-            );
+            let baseline: Baseline = self.get(Name::Items(bucket.scan.baseline)).await?;
+            names.extend(baseline.objects().chain(bucket.changes()));
         }
         Ok(names)
     }

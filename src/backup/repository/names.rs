@@ -3,7 +3,7 @@
 //! ```text
 //! repository                                            empty: like every object, it has the cluster id in its header
 //! fork                                                  empty: a cluster has found backups from a clone of itself
-//! items/3f/3f…                                          a chunk: [Record]; a list: [ObjectId]; or a Baseline
+//! items/3f/3f…                                          a Layer, its Fingerprints, a list: [ObjectId], a chunk map or a Baseline
 //! runs/RUN/BUCKET/changes-N                             [Record], in the order in which they were read
 //! runs/RUN/catalog-N, runs/RUN/contents-N               a Catalog, and the Contents that belong to it
 //! manifests/GENERATION-HOUR/UNTIL-TIME-RUN-ORDINAL-…    a ManifestBody; the name has the fields of Manifest
@@ -11,8 +11,8 @@
 //! ```
 //!
 //! A *backup run* is one `backup create`, or the continuous backup for as long as one node runs it.
-//! Chunks, change objects and catalogs are encrypted. The other objects contain only ids, counts
-//! and times, so that `list`, `verify` and `prune` need no private key.
+//! Layers, change objects and catalogs are encrypted. The other objects contain only ids, keyed
+//! hashes, counts and times, so that `list`, `verify` and `prune` need no private key.
 //!
 //! A name is never reused for different contents, so an authentic object cannot be replaced by an
 //! older version of itself.
@@ -42,7 +42,7 @@ pub(crate) enum Name {
     CommitMarker(Manifest),
 }
 
-/// The id of a chunk, a chunk list or a baseline: the first 16 bytes of a SHA-256 hash.
+/// The id of a chunk or of an object in `items/`: the first 16 bytes of a SHA-256 hash.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct ObjectId([u8; 16]);
 
@@ -145,13 +145,21 @@ pub(crate) struct Scan {
 }
 
 /// The result of scanning a bucket: the ids of the objects that contain its items.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 pub(crate) struct Baseline {
-    /// The chunks that contain the items, in key order. No chunk is empty.
+    /// The newest [layer](super::layer) of each chunk, in key order. No chunk is empty.
     pub(crate) chunks: Vec<ObjectId>,
-    /// The objects that list the chunks of each large partition. The next scan uses them to reuse
-    /// the chunks of unchanged partitions.
-    pub(crate) lists: Vec<ObjectId>,
+    /// All other objects that a prune must keep for this scan: the bases of its deltas, and the
+    /// chunk lists, fingerprints and chunk map that the next scan reads. The chunk map comes last.
+    pub(crate) others: Vec<ObjectId>,
+}
+
+impl Baseline {
+    /// Returns the names of all objects that the baseline lists, beginning with its chunks.
+    pub(crate) fn objects(&self) -> impl Iterator<Item = Name> {
+        let ids = self.chunks.iter().chain(&self.others);
+        ids.copied().map(Name::Items)
+    }
 }
 
 impl ObjectId {

@@ -14,6 +14,7 @@
 
 use super::Repository;
 use super::encryption::{PrivateKeys, Recipient};
+use super::layer::is_delta;
 use super::names::Name;
 use crate::error::BackupError;
 use crate::limits::{EXPANSION_MAX, OBJECT_BYTES_MAX};
@@ -23,6 +24,8 @@ use troupe_base::ids::ClusterId;
 
 const MAGIC: &[u8] = b"troupe";
 const FORMAT: u8 = 5;
+/// The format of deltas, so that release 0.1.0 reports another format for them, and not damage.
+const DELTA_FORMAT: u8 = 6;
 const NO_TAG: [u8; 32] = [0; 32];
 
 /// The zstd compression level. This is the fastest regular level, because a continuous backup
@@ -64,7 +67,8 @@ impl Repository {
         let mut compressed = zstd::bulk::compress(content, ZSTD_LEVEL)?;
         // The padding keeps the object within the expansion that `unpack` accepts.
         compressed.resize(compressed.len().max(content.len() / EXPANSION_MAX), 0);
-        let mut object = [MAGIC, &[FORMAT], &cluster.0, &[u8::from(to.is_some())]].concat();
+        let format = format_of(name, content);
+        let mut object = [MAGIC, &[format], &cluster.0, &[u8::from(to.is_some())]].concat();
         match to {
             Some(recipient) => recipient.encrypt(&compressed, &mut object)?,
             None => object.extend(compressed),
@@ -177,7 +181,7 @@ impl Repository {
         let checked = rest
             .strip_prefix(MAGIC)
             .filter(|_| checksum(&digest, tag) == *sum);
-        let [FORMAT, rest @ ..] = checked.ok_or_else(damaged)? else {
+        let [FORMAT | DELTA_FORMAT, rest @ ..] = checked.ok_or_else(damaged)? else {
             return Err(BackupError::OtherFormat(name.to_string()));
         };
         let (cluster, body) = rest.split_first_chunk().ok_or_else(damaged)?;
@@ -193,6 +197,16 @@ impl Repository {
         };
         let cluster = ClusterId(*cluster);
         Ok((ObjectOrigin { cluster, key }, body))
+    }
+}
+
+/// Returns the oldest format that can express `content`. Backups share objects by their names, so
+/// an older binary must be able to read each object that it could have written.
+fn format_of(name: Name, content: &[u8]) -> u8 {
+    if is_delta(name, content) {
+        DELTA_FORMAT
+    } else {
+        FORMAT
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! | skipped object | what is unknown | what the restore does |
 //! |---|---|---|
-//! | a chunk | the items between the neighbouring chunks | applies only changes in that key range |
+//! | a chunk, or a base of its delta | the items between the neighbouring chunks | applies only changes in that key range |
 //! | a baseline | all items of the bucket's scan | applies only changes in that bucket |
 //! | a change object | which items were written next | treats everything older as *possibly stale* |
 //! | a manifest | the last changes | treats all items as possibly stale |

@@ -253,11 +253,11 @@ impl<'a> Restore<'a> {
         let Part {
             target, objects, ..
         } = &mut self.parts[at];
-        for SkippedChunks { ids, gap } in chunks {
-            objects.skipped_chunks.extend(&ids);
-            if self.options.partitions.overlaps(&gap) {
-                let names: Vec<Name> = ids.into_iter().map(Name::Items).collect();
-                let missing = MissingPart::new(Some(name), MissingExtent::Items(gap), &names);
+        for skipped in chunks {
+            objects.skipped_chunks.extend(&skipped.ids);
+            if self.options.partitions.overlaps(&skipped.gap) {
+                let extent = MissingExtent::Items(skipped.gap);
+                let missing = MissingPart::new(Some(name), extent, &skipped.objects);
                 self.report.missing.push(missing);
             }
         }

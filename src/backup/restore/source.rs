@@ -1,13 +1,13 @@
 //! Reads the items of a bucket from a backup, by merging the scanned items (the baseline) with the
 //! later changes that override them.
 
-use super::damage::{KeyBound, KeyGap, skip_if_damaged};
+use super::damage::{KeyBound, KeyGap};
 use super::sorter::SortedEntries;
 use crate::error::BackupError;
 use crate::limits::DOWNLOADS_MAX;
 use crate::record::Record;
-use crate::repository::Repository;
 use crate::repository::names::{Baseline, Name, ObjectId};
+use crate::repository::{Repository, intact};
 use futures_util::future::try_join_all;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -53,6 +53,8 @@ pub(super) enum ItemState {
 /// may have contained.
 pub(super) struct SkippedChunks {
     pub(super) ids: Vec<ObjectId>,
+    /// The damaged or missing object of each chunk, which for a delta can be one of its bases.
+    pub(super) objects: Vec<Name>,
     pub(super) gap: KeyGap,
 }
 
@@ -198,10 +200,7 @@ async fn partition_point(
     'search: while low < high {
         let middle = low.midpoint(high);
         for at in (middle..high).chain(low..middle) {
-            if let Some(records) = repository
-                .get_if_intact::<Vec<Record>>(Name::Items(chunks[at]))
-                .await?
-            {
+            if let Some(records) = intact(repository.chunk(chunks[at]).await)? {
                 (low, high) = if holds(&records) {
                     (at + 1, high)
                 } else {
@@ -273,12 +272,17 @@ impl<'a> Records<'a> {
     async fn read_chunks(&mut self) -> Result<(), BackupError> {
         let count = DOWNLOADS_MAX.min(self.chunks.len());
         let ids: Vec<ObjectId> = self.chunks.drain(..count).collect();
+        // The inner error is the object because of which the chunk is skipped.
         let download = async |id: &ObjectId| {
             if self.objects.skipped_chunks.contains(id) {
-                return Ok(None);
+                return Ok(Err(Name::Items(*id)));
             }
-            let read = self.repository.get::<Vec<Record>>(Name::Items(*id)).await;
-            skip_if_damaged(read, self.may_skip)
+            match self.repository.chunk(*id).await {
+                Err(error) if self.may_skip && error.is_damage() => {
+                    error.object().and_then(Name::parse).map(Err).ok_or(error)
+                }
+                read => read.map(Ok),
+            }
         };
         let chunks = try_join_all(ids.iter().map(download)).await?;
 
@@ -288,15 +292,19 @@ impl<'a> Records<'a> {
                 .last_mut()
                 .filter(|skipped| skipped.gap.before.is_none());
             match (chunk, open) {
-                (None, Some(open)) => open.ids.push(id),
-                (None, None) => self.skipped.push(SkippedChunks {
+                (Err(object), Some(open)) => {
+                    open.ids.push(id);
+                    open.objects.push(object);
+                }
+                (Err(object), None) => self.skipped.push(SkippedChunks {
                     ids: vec![id],
+                    objects: vec![object],
                     gap: KeyGap {
                         after: self.last_key.clone(),
                         before: None,
                     },
                 }),
-                (Some(mut records), open) => {
+                (Ok(mut records), open) => {
                     if let Some(open) = open {
                         open.gap.before = records.first().map(KeyBound::of);
                     }

@@ -1,6 +1,7 @@
 //! Restores from a repository with damaged and missing objects. `seeds/damage.rs` adds random
 //! combinations of faults on real engines.
 
+use super::deltas::layers;
 use super::model::{BUCKET, Items, Key, Model, TWIN, key};
 use super::repository::filled;
 use super::world::{IDENTITY, World, private_keys, recipient, slow};
@@ -109,7 +110,7 @@ async fn restore(
 }
 
 /// Damages an object, and returns its intact bytes.
-async fn damage(world: &World, name: Name, fault: Fault) -> Vec<u8> {
+pub(super) async fn damage(world: &World, name: Name, fault: Fault) -> Vec<u8> {
     let path = name.to_string().into();
     let intact = world.store.get(&path).await.unwrap().bytes().await.unwrap();
     match fault.applied(&intact, world.cluster.below(u32::MAX) as usize) {
@@ -119,7 +120,7 @@ async fn damage(world: &World, name: Name, fault: Fault) -> Vec<u8> {
     intact.to_vec()
 }
 
-async fn repair(world: &World, name: Name, intact: Vec<u8>) {
+pub(super) async fn repair(world: &World, name: Name, intact: Vec<u8>) {
     let path = name.to_string().into();
     world.store.put(&path, intact.into()).await.unwrap();
 }
@@ -173,6 +174,21 @@ async fn with_changes() -> (World, Vec<BackupTime>) {
 #[tokio::test(start_paused = true)]
 async fn no_fault_in_any_object_costs_a_live_item_or_goes_unreported() {
     let (world, _) = with_changes().await;
+    check_each_fault(&world).await;
+
+    let world = filled(8);
+    (0..12).for_each(|item| world.cluster.set(key(1, item), Some(vec![0])));
+    world.create().await.unwrap();
+    world.cluster.set(key(1, 4), Some(vec![1]));
+    world.cluster.set(key(1, 5), None);
+    world.create().await.unwrap();
+    let chunks = layers(&world.repository, newest(&world).await.manifest).await;
+    assert!(chunks.iter().any(|layers| layers.len() > 1));
+    check_each_fault(&world).await;
+}
+
+/// Damages each object in each way, and restores the newest backup into a live cluster.
+async fn check_each_fault(world: &World) {
     let wanted = world.cluster.items();
     let strict = RestoreOptions {
         skips_damaged: false,
@@ -184,13 +200,13 @@ async fn no_fault_in_any_object_costs_a_live_item_or_goes_unreported() {
             continue;
         };
         for fault in Fault::ALL {
-            let intact = damage(&world, name, fault).await;
-            let refusal = restore(&world, &live(&wanted), &strict).await.err();
+            let intact = damage(world, name, fault).await;
+            let refusal = restore(world, &live(&wanted), &strict).await.err();
             let target = live(&wanted);
             let before = target.0.items();
-            let report = restore(&world, &target, &skipping()).await.unwrap();
+            let report = restore(world, &target, &skipping()).await.unwrap();
             let after = target.0.items();
-            repair(&world, name, intact).await;
+            repair(world, name, intact).await;
 
             let Some(refusal) = refusal.map(|error| error.to_string()) else {
                 assert!(report.missing.is_empty(), "{name}");

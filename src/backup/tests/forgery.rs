@@ -243,7 +243,7 @@ async fn a_manifest_of_another_format_or_with_other_buckets_is_a_fault_and_stops
         .find(|it| matches!(it, Name::Manifest(_)))
         .unwrap();
     let mut other_format = read(&world, name).await;
-    other_format["troupe".len()] += 1;
+    other_format["troupe".len()] = u8::MAX;
     let mut body: ManifestBody = world.repository.get(name).await.unwrap();
     body.buckets.clear();
     let other_buckets = world.repository.pack(name, &encode(&body), None).unwrap();

@@ -1,7 +1,8 @@
 use super::model::{BUCKET, key};
-use super::world::{IDENTITY, private_keys, recipient, slow};
+use super::world::{IDENTITY, World, private_keys, recipient, slow};
 use crate::catalog::{BucketEntry, Catalog, GrantEntry, KeyEntry};
 use crate::record::{Record, RecordValue, encode};
+use crate::repository::layer::{Base, Layer};
 use crate::repository::names::{
     Contents, Followed, Manifest, ManifestBody, Name, ObjectId, RunId, Scan,
 };
@@ -141,6 +142,41 @@ fn what_is_stored_has_fixed_bytes() {
         Name::Manifest(manifest).to_string(),
         "manifests/4-1970-01-01T01/9-3600001-000000000000000a-1-2-3"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_delta_has_fixed_bytes_and_fits_only_a_base_of_the_right_length() {
+    let world = World::new(1);
+    world.claim().await.unwrap();
+    let repository = &world.repository;
+    let record = |item| {
+        let (partition, sort_key) = key(1, item);
+        Record {
+            partition,
+            sort_key,
+            values: Vec::new(),
+        }
+    };
+    let [base, delta] = [ObjectId::of(&()), ObjectId::of(&0)];
+    let is_kept: Vec<bool> = (0..9).map(|item| item == 1 || item == 8).collect();
+    let layer = Layer {
+        bases: vec![Base::new(base, &is_kept)],
+        records: vec![record(2)],
+    };
+
+    repository.put_layer(delta, &layer).await.unwrap();
+    let golden =
+        "000064656c7461 01 e3b0c44298fc1c149afbf4c8996fb924 09 020201 01 047030303105733030303200";
+    assert_eq!(
+        hex::encode(repository.content(Name::Items(delta)).await.unwrap()),
+        golden.replace(' ', "")
+    );
+
+    for (length, expected) in [(9, Some([1, 2, 8].map(record).to_vec())), (10, None)] {
+        let records: Vec<Record> = (0..length).map(record).collect();
+        repository.put(Name::Items(base), &records).await.unwrap();
+        assert_eq!(repository.chunk(delta).await.ok(), expected);
+    }
 }
 
 #[test]

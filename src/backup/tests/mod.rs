@@ -6,6 +6,7 @@ mod claims;
 mod clocks;
 mod clones;
 mod damage;
+mod deltas;
 mod disks;
 mod forgery;
 mod formats;

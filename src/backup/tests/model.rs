@@ -13,6 +13,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::sleep;
+use troupe_base::format::{FormatVersion, SUPPORTED};
 use troupe_base::ids::{BucketId, ClusterId, NodeId, PartitionKey, SortKey};
 use troupe_data_plane::ClusterHistory;
 use troupe_polls::bucket_watch::LoggedChanges;
@@ -44,6 +45,7 @@ pub(super) struct Model {
     pub(super) id: ClusterId,
     pub(super) has_flooded_bucket: Cell<bool>,
     pub(super) has_twin: Cell<bool>,
+    pub(super) format: Cell<FormatVersion>,
     pub(super) flaw: Option<Flaw>,
     /// How many of a hundred requests meet each kind of fault.
     pub(super) faults: Cell<u32>,
@@ -82,6 +84,7 @@ impl Model {
             id: ClusterId(rng.random()),
             has_flooded_bucket: Cell::new(false),
             has_twin: Cell::new(false),
+            format: Cell::new(SUPPORTED.newest),
             flaw: None,
             faults,
             items_read,
@@ -204,6 +207,7 @@ impl Model {
                 })
             }
             Request::Now => encode(&BackupTime::now().0),
+            Request::ActiveFormat => encode(&self.format.get()),
             Request::Count(_) => encode(&self.rows.borrow().len()),
             Request::Partitions { prefix, after, .. } => {
                 encode(&self.partitions(prefix, after.as_ref()))

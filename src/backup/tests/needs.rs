@@ -225,12 +225,12 @@ async fn an_encrypted_run_encrypts_items_changes_and_catalogs_and_builds_on_noth
         .buckets
         .values()
     {
-        let Baseline { lists, .. } = world
+        let Baseline { others, .. } = world
             .repository
             .get(Name::Items(scan.baseline))
             .await
             .unwrap();
-        private.retain(|name| !lists.iter().any(|list| *name == Name::Items(*list)));
+        private.retain(|name| !others.iter().any(|list| *name == Name::Items(*list)));
     }
     for name in private {
         let read = world.repository.content(name).await;
@@ -325,13 +325,13 @@ async fn buckets_with_equal_digests_share_no_chunk() {
         .unwrap();
     let mut seen = BTreeSet::new();
     for scan in contents.buckets.values() {
-        let Baseline { chunks, lists } = world
+        let Baseline { chunks, others } = world
             .repository
             .get(Name::Items(scan.baseline))
             .await
             .unwrap();
-        assert!(!lists.is_empty());
-        assert!(chunks.into_iter().chain(lists).all(|id| seen.insert(id)));
+        assert!(!others.is_empty());
+        assert!(chunks.into_iter().chain(others).all(|id| seen.insert(id)));
     }
 }
 

@@ -152,7 +152,7 @@ impl Scenario {
         let backup = reader.backup(manifest).await.unwrap();
         let bucket = backup.bucket(id).unwrap();
         let baseline = Name::Items(bucket.scan.baseline);
-        let Baseline { chunks, .. } = reader.get(baseline).await.unwrap();
+        let Baseline { chunks, others } = reader.get(baseline).await.unwrap();
 
         let metadata = vec![
             baseline,
@@ -160,8 +160,9 @@ impl Scenario {
             Name::Catalog(manifest.run, manifest.contents),
             Name::Contents(manifest.run, manifest.contents),
         ];
-        let chunks = chunks.into_iter().map(Name::Items).collect();
-        let mut kinds = vec![metadata, chunks, bucket.changes().collect()];
+        let [chunks, others] =
+            [chunks, others].map(|ids| ids.into_iter().map(Name::Items).collect());
+        let mut kinds = vec![metadata, chunks, others, bucket.changes().collect()];
         kinds.retain(|names| !names.is_empty());
 
         let mut intact = BTreeMap::new();

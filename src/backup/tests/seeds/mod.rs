@@ -25,6 +25,7 @@ mod shipper;
 mod site;
 mod state;
 
+use super::deltas::layers;
 use super::world::private_keys;
 use crate::catalog::Catalog;
 use crate::clone_detection;
@@ -67,7 +68,8 @@ const MODES: [RestoreMode; 3] = [
 const THREADS: usize = 7;
 
 /// The test fails unless each of these has happened.
-const EFFECTS: [&str; 22] = [
+const EFFECTS: [&str; 23] = [
+    "a chunk is stored as a delta",
     "an item is left out",
     "a damaged chunk is replaced",
     "a single backup",
@@ -485,6 +487,9 @@ impl Scenario {
         // `check_shipped` has compared a continuous one.
         if !point.is_continuous {
             self.check_point(point).await;
+            let chunks = layers(&self.reader(point.key), point.manifest).await;
+            let has_delta = chunks.iter().any(|layers| layers.len() > 1);
+            self.record_if(has_delta, "a chunk is stored as a delta");
         }
     }
 
