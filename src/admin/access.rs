@@ -11,7 +11,7 @@ use troupe_control::{AdminToken, AdminTokenId, ControlSnapshot};
 
 /// The name of the endpoint that describes the caller's own token. Every valid token may call it
 /// regardless of its scope, because consoles use it to log in.
-pub(super) const OWN_TOKEN: &str = "GetCurrentAdminTokenInfo";
+pub(super) const OWN_TOKEN: &str = crate::api::GetCurrentAdminTokenInfo.name;
 
 /// How a listener of the admin API authenticates its callers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -10,14 +10,16 @@ use actix_web::{HttpRequest, HttpResponse};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
+use std::marker::PhantomData;
 use std::rc::Rc;
 use troupe_audit::AuditLine;
 use troupe_base::clock::WallMs;
 use troupe_base::process::cluster_now;
 use troupe_control::{Command, ControlError};
 
-/// An authorised request to the admin API, as its handler sees it.
-pub(super) struct AdminCall {
+/// An authorised request to the admin API, as its handler sees it. `Request` is the type of its
+/// JSON body.
+pub(super) struct AdminCall<Request = ()> {
     /// The HTTP request, from which a handler can get the client's address for the audit log.
     pub(super) head: HttpRequest,
     pub(super) endpoint: &'static str,
@@ -28,6 +30,7 @@ pub(super) struct AdminCall {
     /// The call's audit log line. The query and the parsed body are recorded automatically. A
     /// handler adds other details, such as the id of a new bucket.
     pub(super) audit: Rc<AuditLine>,
+    body_type: PhantomData<Request>,
 }
 
 impl AdminCall {
@@ -51,9 +54,26 @@ impl AdminCall {
             caller,
             now: cluster_now(),
             audit,
+            body_type: PhantomData,
         }
     }
 
+    /// Sets the type as which [`AdminCall::body`] parses the body.
+    pub(super) fn with_body_type<Request>(self) -> AdminCall<Request> {
+        AdminCall {
+            head: self.head,
+            endpoint: self.endpoint,
+            query: self.query,
+            body: self.body,
+            caller: self.caller,
+            now: self.now,
+            audit: self.audit,
+            body_type: PhantomData,
+        }
+    }
+}
+
+impl<Request> AdminCall<Request> {
     /// Submits `command` to the control plane on behalf of the caller, and records its success in
     /// the audit line. If the caller used a stored admin token, the control plane checks the token
     /// again when it decides on the change.
@@ -125,15 +145,17 @@ impl AdminCall {
         let start = all.partition_point(|entry| id(entry).as_str() < offset);
         Ok(all.into_iter().skip(start).take(limit).collect())
     }
+}
 
-    /// Parses the JSON body and records it in the audit line. Rejects fields that `T` does not
-    /// have.
+impl<Request: DeserializeOwned + Serialize> AdminCall<Request> {
+    /// Parses the JSON body and records it in the audit line. Rejects fields that `Request` does
+    /// not have.
     ///
-    /// Unknown fields are detected by serialising the parsed value again, so `T` must serialise
-    /// every field that is not `None`.
-    pub(super) fn body<T: DeserializeOwned + Serialize>(&self) -> Result<T, AdminError> {
+    /// Unknown fields are detected by serialising the parsed value again, so `Request` must
+    /// serialise every field that is not `None`.
+    pub(super) fn body(&self) -> Result<Request, AdminError> {
         check_names(&self.body)?;
-        let parsed: T =
+        let parsed: Request =
             serde_json::from_slice(&self.body).map_err(|e| AdminError::Body(e.to_string()))?;
         let fields = serde_json::json!(parsed);
         check_body(&self.body, &fields)?;
@@ -143,11 +165,12 @@ impl AdminCall {
 
     /// Parses the JSON body like [`AdminCall::body`], but returns the default value if the body is
     /// empty or `null`.
-    pub(super) fn body_or_default<T: DeserializeOwned + Serialize + Default>(
-        &self,
-    ) -> Result<T, AdminError> {
+    pub(super) fn body_or_default(&self) -> Result<Request, AdminError>
+    where
+        Request: Default,
+    {
         if matches!(self.body.trim_ascii(), b"" | b"null") {
-            Ok(T::default())
+            Ok(Request::default())
         } else {
             self.body()
         }

@@ -120,7 +120,7 @@ async fn serve(
     let (_, caller) = check()?;
     check_request(endpoint, &query, &body)?;
     let call = AdminCall::new(request, endpoint.name, query, body, caller, line);
-    execute(admin, endpoint, &call, || check().map(drop)).await
+    execute(admin, endpoint, call, || check().map(drop)).await
 }
 
 /// Runs the handler of an authorised call. For a `GET` endpoint, calls `check` afterwards to verify
@@ -128,7 +128,7 @@ async fn serve(
 pub(super) async fn execute(
     admin: &Admin,
     endpoint: &Endpoint,
-    call: &AdminCall,
+    call: AdminCall,
     check: impl Fn() -> Result<(), AdminError>,
 ) -> AdminResult {
     if let Caller::Token {

@@ -3,18 +3,21 @@
 
 use super::Admin;
 use super::access::Audience;
-use super::call::AdminCall;
+use super::api::{ApiCall, Binary, Get, Post, Text};
+use super::call::{AdminCall, json};
 use super::error::{AdminError, AdminResult};
 use super::limits::BODY_BYTES_MAX;
 use actix_web::http::Method;
 use futures_util::future::LocalBoxFuture;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::Serialize;
+use std::any::TypeId;
 
 /// The scope entry that lets a token read the items of all buckets in the console.
-pub(crate) const READ_ITEMS: &str = "ReadItems";
+pub(crate) const READ_ITEMS: ScopeEntry = ScopeEntry("ReadItems");
 
 /// The scope entry that lets a token write and delete the items of all buckets in the console.
-pub(crate) const WRITE_ITEMS: &str = "WriteItems";
+pub(crate) const WRITE_ITEMS: ScopeEntry = ScopeEntry("WriteItems");
 
 /// The media type of [`SuccessResponse::Binary`].
 pub(super) const BINARY_MEDIA_TYPE: &str = "application/octet-stream";
@@ -34,6 +37,18 @@ pub struct Endpoint {
     pub(super) body_bytes_max: usize,
     pub(super) response: SuccessResponse,
     pub(super) handler: Box<dyn Handler>,
+}
+
+/// A name that a token's scope can contain: a call's name, [`READ_ITEMS`] or [`WRITE_ITEMS`].
+#[derive(Clone, Copy)]
+pub(crate) struct ScopeEntry(pub(crate) &'static str);
+
+impl<const IS_POST: bool, Request, Response> From<ApiCall<IS_POST, Request, Response>>
+    for ScopeEntry
+{
+    fn from(call: ApiCall<IS_POST, Request, Response>) -> ScopeEntry {
+        ScopeEntry(call.name)
+    }
 }
 
 /// When calls to an endpoint are recorded in the audit log.
@@ -78,50 +93,83 @@ type SchemaOf = fn(&mut SchemaGenerator) -> Schema;
 
 /// An async function that handles an authorised call.
 pub(super) trait Handler: Send + Sync + 'static {
-    fn run<'c>(&'c self, admin: &'c Admin, call: &'c AdminCall) -> LocalBoxFuture<'c, AdminResult>;
+    fn run<'c>(&'c self, admin: &'c Admin, call: AdminCall) -> LocalBoxFuture<'c, AdminResult>;
 }
 
-impl<F: AsyncFn(&Admin, &AdminCall) -> AdminResult + Send + Sync + 'static> Handler for F {
-    fn run<'c>(&'c self, admin: &'c Admin, call: &'c AdminCall) -> LocalBoxFuture<'c, AdminResult> {
+impl<F: AsyncFn(&Admin, AdminCall) -> AdminResult + Send + Sync + 'static> Handler for F {
+    fn run<'c>(&'c self, admin: &'c Admin, call: AdminCall) -> LocalBoxFuture<'c, AdminResult> {
         Box::pin(self(admin, call))
     }
 }
 
 impl Endpoint {
-    /// Declares a `GET` endpoint at Garage's path `/v2/{name}` that returns a `T` as JSON. The
-    /// caller's token must have `name` in its scope.
-    pub(super) fn get<T: JsonSchema>(
-        name: &'static str,
-        handler: impl Handler,
-        summary: &'static str,
+    /// Declares the endpoint for `call`, whose bodies are JSON. A request body is required unless
+    /// `Request` is `()`.
+    pub(super) fn new<const IS_POST: bool, Request, Response>(
+        call: ApiCall<IS_POST, Request, Response>,
+        handler: impl AsyncFn(&Admin, &AdminCall<Request>) -> AdminResult<Response>
+        + Send
+        + Sync
+        + 'static,
+    ) -> Endpoint
+    where
+        Request: JsonSchema + 'static,
+        Response: JsonSchema + Serialize + 'static,
+    {
+        let encode = async move |admin: &Admin, call: &AdminCall<Request>| {
+            json(&handler(admin, call).await?)
+        };
+        Endpoint::preencoded(call, encode)
+    }
+
+    /// Declares an endpoint like [`Endpoint::new`], for a handler that encodes its JSON response
+    /// itself.
+    pub(super) fn preencoded<
+        const IS_POST: bool,
+        Request: JsonSchema + 'static,
+        Response: JsonSchema,
+    >(
+        call: ApiCall<IS_POST, Request, Response>,
+        handler: impl AsyncFn(&Admin, &AdminCall<Request>) -> AdminResult + Send + Sync + 'static,
     ) -> Endpoint {
+        let method = if IS_POST { Method::POST } else { Method::GET };
+        let response = SuccessResponse::Json(SchemaGenerator::subschema_for::<Response>);
+        let has_body = TypeId::of::<Request>() != TypeId::of::<()>();
         Endpoint {
-            name,
-            method: Method::GET,
-            path: format!("/v2/{name}"),
-            audience: Audience::Scope,
-            audited: Audited::Never,
-            summary,
-            parameters: Vec::new(),
-            request_body: None,
-            body_bytes_max: BODY_BYTES_MAX,
-            response: SuccessResponse::Json(SchemaGenerator::subschema_for::<T>),
-            handler: Box::new(handler),
+            request_body: has_body.then_some(RequestBody {
+                schema: SchemaGenerator::subschema_for::<Request>,
+                is_required: true,
+            }),
+            ..Endpoint::with_defaults(call.name, method, response, handler, call.summary)
         }
     }
 
-    /// Declares a `POST` endpoint, which is like [`Endpoint::get`] except that its calls are
-    /// recorded in the audit log.
-    pub(super) fn post<T: JsonSchema>(
-        name: &'static str,
-        handler: impl Handler,
-        summary: &'static str,
+    /// Declares an endpoint that responds with plain text.
+    pub(super) fn text(
+        call: Get<Text>,
+        handler: impl AsyncFn(&Admin, &AdminCall) -> AdminResult + Send + Sync + 'static,
     ) -> Endpoint {
-        Endpoint {
-            method: Method::POST,
-            audited: Audited::Always,
-            ..Endpoint::get::<T>(name, handler, summary)
-        }
+        Endpoint::with_defaults(
+            call.name,
+            Method::GET,
+            SuccessResponse::Text,
+            handler,
+            call.summary,
+        )
+    }
+
+    /// Declares an endpoint whose request and response are binary.
+    pub(super) fn binary(
+        call: Post<Binary, Binary>,
+        handler: impl AsyncFn(&Admin, &AdminCall) -> AdminResult + Send + Sync + 'static,
+    ) -> Endpoint {
+        Endpoint::with_defaults(
+            call.name,
+            Method::POST,
+            SuccessResponse::Binary,
+            handler,
+            call.summary,
+        )
     }
 
     /// Declares a Garage endpoint that Troupe does not support. Calls fail with status 501 and
@@ -138,11 +186,38 @@ impl Endpoint {
                 reason,
             })
         };
+        let response = SuccessResponse::NotOffered(reason);
+        Endpoint::with_defaults(name, method, response, refuse, summary).read_only()
+    }
+
+    /// Declares an endpoint at Garage's path `/v2/{name}`. The caller's token must have `name` in
+    /// its scope, and `POST` calls are recorded in the audit log.
+    fn with_defaults<Request: 'static>(
+        name: &'static str,
+        method: Method,
+        response: SuccessResponse,
+        handler: impl AsyncFn(&Admin, &AdminCall<Request>) -> AdminResult + Send + Sync + 'static,
+        summary: &'static str,
+    ) -> Endpoint {
         Endpoint {
+            name,
+            audited: if method == Method::POST {
+                Audited::Always
+            } else {
+                Audited::Never
+            },
             method,
-            ..Endpoint::get::<()>(name, refuse, summary)
+            path: format!("/v2/{name}"),
+            audience: Audience::Scope,
+            summary,
+            parameters: Vec::new(),
+            request_body: None,
+            body_bytes_max: BODY_BYTES_MAX,
+            response,
+            handler: Box::new(async move |admin: &Admin, call: AdminCall| {
+                handler(admin, &call.with_body_type()).await
+            }),
         }
-        .responds(SuccessResponse::NotOffered(reason))
     }
 
     /// Excludes a `POST` endpoint from the audit log. Use this only if the endpoint changes nothing
@@ -192,11 +267,6 @@ impl Endpoint {
         }
     }
 
-    /// Declares a response that is not JSON.
-    pub(super) fn responds(self, response: SuccessResponse) -> Endpoint {
-        Endpoint { response, ..self }
-    }
-
     /// Declares a required query parameter.
     pub(super) fn needs(mut self, name: &'static str, meaning: &'static str) -> Endpoint {
         self.parameters.push(Parameter {
@@ -237,27 +307,12 @@ impl Endpoint {
             )
     }
 
-    /// Declares a required request body.
-    pub(super) fn takes<T: JsonSchema>(self) -> Endpoint {
-        let schema = SchemaGenerator::subschema_for::<T>;
-        Endpoint {
-            request_body: Some(RequestBody {
-                schema,
-                is_required: true,
-            }),
-            ..self
+    /// Declares that the request body may be omitted. The handler must then read the body with
+    /// [`AdminCall::body_or_default`].
+    pub(super) fn optional_body(mut self) -> Endpoint {
+        if let Some(body) = &mut self.request_body {
+            body.is_required = false;
         }
-    }
-
-    /// Declares an optional request body.
-    pub(super) fn may_take<T: JsonSchema>(self) -> Endpoint {
-        let schema = SchemaGenerator::subschema_for::<T>;
-        Endpoint {
-            request_body: Some(RequestBody {
-                schema,
-                is_required: false,
-            }),
-            ..self
-        }
+        self
     }
 }

@@ -240,4 +240,4 @@ fn control_kind(error: &ControlError) -> (StatusCode, &'static str) {
     }
 }
 
-pub(super) type AdminResult = Result<HttpResponse, AdminError>;
+pub(super) type AdminResult<T = HttpResponse> = Result<T, AdminError>;

@@ -2,8 +2,10 @@
 //! handlers as calls over HTTP.
 
 use super::access::{Caller, Login};
+use super::api::{Get, Post};
 use super::call::AdminCall;
 use super::dispatch::execute;
+use super::endpoint::ScopeEntry;
 use super::error::AdminError;
 use super::{Admin, audit, handlers};
 use actix_web::HttpRequest;
@@ -64,13 +66,14 @@ impl InProcessClient {
         })
     }
 
-    /// Returns whether the login's token is still valid and has `name` in its scope.
-    pub(crate) fn allows(&self, name: &str) -> bool {
-        self.caller(name).is_ok()
+    /// Returns whether the login's token is still valid and has `entry` in its scope.
+    pub(crate) fn allows(&self, entry: impl Into<ScopeEntry>) -> bool {
+        self.caller(entry.into().0).is_ok()
     }
 
-    /// Fails unless the login's token is still valid and has `name` in its scope.
-    pub(crate) fn require(&self, name: &str) -> Result<(), CallFailure> {
+    /// Fails unless the login's token is still valid and has `entry` in its scope.
+    pub(crate) fn require(&self, entry: impl Into<ScopeEntry>) -> Result<(), CallFailure> {
+        let ScopeEntry(name) = entry.into();
         self.caller(name).map(drop).map_err(|error| match error {
             AdminError::TokenRefused => CallFailure {
                 status: error.status(),
@@ -85,33 +88,29 @@ impl InProcessClient {
         audit::begin(&self.admin, self.login, audit::CONSOLE, &self.head, action)
     }
 
-    /// Calls the endpoint `name` without a request body, and parses its JSON response.
-    pub(crate) async fn get<T: DeserializeOwned>(
+    /// Makes a `GET` call, and parses its JSON response.
+    pub(crate) async fn get<Response: DeserializeOwned>(
         &self,
-        name: &str,
+        call: Get<Response>,
         query: &[(&str, &str)],
-    ) -> Result<T, CallFailure> {
-        self.post(name, query, &()).await
+    ) -> Result<Response, CallFailure> {
+        parse(call.name, &self.call(call.name, query, Bytes::new()).await?)
     }
 
-    /// Calls the endpoint `name` with a JSON request body, and parses its JSON response.
-    pub(crate) async fn post<T: DeserializeOwned>(
+    /// Makes a `POST` call with a JSON request body, and parses its JSON response.
+    pub(crate) async fn post<Request: Serialize, Response: DeserializeOwned>(
         &self,
-        name: &str,
+        call: Post<Request, Response>,
         query: &[(&str, &str)],
-        body: &impl Serialize,
-    ) -> Result<T, CallFailure> {
+        body: &Request,
+    ) -> Result<Response, CallFailure> {
         let body = serde_json::to_vec(body).expect("the bodies of the admin API have a JSON form");
-        let answer = self.call(name, query, body.into()).await?;
-        serde_json::from_slice(&answer).map_err(|error| CallFailure {
-            status: StatusCode::BAD_GATEWAY,
-            message: format!("the response to {name} cannot be read: {error}"),
-        })
+        parse(call.name, &self.call(call.name, query, body.into()).await?)
     }
 
     async fn call(
         &self,
-        name: &str,
+        name: &'static str,
         query: &[(&str, &str)],
         body: Bytes,
     ) -> Result<Bytes, CallFailure> {
@@ -127,7 +126,7 @@ impl InProcessClient {
         });
 
         let answer = async {
-            self.require(name)?;
+            self.require(ScopeEntry(name))?;
             let caller = self.caller(name)?;
             let call = AdminCall::new(
                 &self.head,
@@ -137,7 +136,7 @@ impl InProcessClient {
                 caller,
                 Rc::clone(&line),
             );
-            Ok(execute(&self.admin, endpoint, &call, || self.caller(name).map(drop)).await?)
+            Ok(execute(&self.admin, endpoint, call, || self.caller(name).map(drop)).await?)
         };
         let answer: Result<_, CallFailure> = answer.await;
 
@@ -152,4 +151,12 @@ impl InProcessClient {
         self.admin
             .if_current(caller.ok_or(AdminError::TokenRefused)?)
     }
+}
+
+/// Parses the JSON response to the call `name`.
+fn parse<Response: DeserializeOwned>(name: &str, json: &[u8]) -> Result<Response, CallFailure> {
+    serde_json::from_slice(json).map_err(|error| CallFailure {
+        status: StatusCode::BAD_GATEWAY,
+        message: format!("the response to {name} cannot be read: {error}"),
+    })
 }

@@ -8,10 +8,12 @@
 //! request ─▶ endpoint (by path) ─▶ access (by token) ─▶ method ─▶ handler ─▶ Control ─▶ JSON
 //! ```
 //!
-//! The web [`console`] renders its pages from the same API calls.
+//! [`api`] lists the calls and their types. The web [`console`] renders its pages from the same
+//! calls.
 
 mod access;
 pub mod alarms;
+pub mod api;
 mod audit;
 mod bucket_deletion;
 mod call;

@@ -1,15 +1,17 @@
 //! Executes the admin calls that concern a single node. The node that receives such a call from a
 //! client forwards it to the addressed nodes.
 
+use super::api::{self, ApiCall};
 use super::model::{
     AlarmResp, ConnectionParameters, FreeSpaceResp, LocalAnswer, LocalCall,
     LocalGetNodeInfoResponse, LocalGetNodeStatisticsResponse, LocalGetWorkerInfoRequest,
     LocalGetWorkerVariableRequest, LocalLaunchRepairOperationRequest, LocalListWorkersRequest,
-    PollersResp, RepairType, WorkerInfoResp, WorkerStateResp, WorkerVariable,
+    MultiResponse, PollersResp, RepairType, WorkerInfoResp, WorkerStateResp, WorkerVariable,
 };
 use super::traffic::{recent_requests, sample, traffic};
 use super::{Admin, NodeIdentity, RunningNode, VariableError, alarms, hostname};
 use jiff::SignedDuration;
+use serde::Serialize;
 use serde_json::{Value, json};
 use std::fmt::Write;
 use std::path::Path;
@@ -23,22 +25,29 @@ use troupe_config::Bytes;
 pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
     let node = &admin.node;
     let answered = match call {
-        LocalCall::GetNodeInfo => Ok(json!(node_info(&admin.identity))),
-        LocalCall::GetNodeStatistics => Ok(json!(LocalGetNodeStatisticsResponse {
-            freeform: statistics(admin).await
-        })),
-        LocalCall::ListAlarms => Ok(alarms::all(admin)
-            .await
-            .iter()
-            .map(|alarm| json!(AlarmResp::from(alarm)))
-            .collect()),
+        LocalCall::GetNodeInfo => Ok(part_of(api::GetNodeInfo, &node_info(&admin.identity))),
+        LocalCall::GetNodeStatistics => {
+            let freeform = statistics(admin).await;
+            Ok(part_of(
+                api::GetNodeStatistics,
+                &LocalGetNodeStatisticsResponse { freeform },
+            ))
+        }
+        LocalCall::ListAlarms => {
+            let alarms = alarms::all(admin)
+                .await
+                .iter()
+                .map(AlarmResp::from)
+                .collect();
+            Ok(part_of(api::ListAlarms, &alarms))
+        }
         LocalCall::ListWorkers(wanted) => {
             let workers = node
                 .report()
                 .workers
                 .into_iter()
                 .filter(|worker| is_wanted(worker, wanted));
-            Ok(json!(workers.collect::<Vec<_>>()))
+            Ok(part_of(api::ListWorkers, &workers.collect()))
         }
         LocalCall::GetWorkerInfo(LocalGetWorkerInfoRequest { id }) => {
             let worker = node
@@ -47,7 +56,7 @@ pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
                 .into_iter()
                 .find(|worker| worker.id == id);
             worker
-                .map(|worker| json!(worker))
+                .map(|worker| part_of(api::GetWorkerInfo, &worker))
                 .ok_or_else(|| format!("no worker has the id {id}"))
         }
         LocalCall::GetFreeSpace => {
@@ -61,13 +70,16 @@ pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
             .ok_or_else(|| "its store cannot be read".to_owned()),
         LocalCall::GetTop { seconds } => sample(admin, seconds)
             .await
-            .map(|top| json!(top))
+            .map(|top| part_of(api::GetTop, &top))
             .map_err(|error| error.to_string()),
-        LocalCall::GetTraffic => Ok(json!(traffic(admin))),
-        LocalCall::ListRecentRequests => Ok(json!(recent_requests(admin))),
-        LocalCall::GetPollers => Ok(json!(PollersResp {
-            pollers: node.status().pollers
-        })),
+        LocalCall::GetTraffic => Ok(part_of(api::GetTraffic, &traffic(admin))),
+        LocalCall::ListRecentRequests => {
+            Ok(part_of(api::ListRecentRequests, &recent_requests(admin)))
+        }
+        LocalCall::GetPollers => {
+            let pollers = node.status().pollers;
+            Ok(part_of(api::GetPollers, &PollersResp { pollers }))
+        }
         LocalCall::GetServing => Ok(json!(node.status().serving)),
         LocalCall::ConfirmReplicas { of } => node.confirm_replicas(of).map(|nodes| json!(nodes)),
         LocalCall::GetWorkerVariable(LocalGetWorkerVariableRequest { variable }) => {
@@ -75,7 +87,10 @@ pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
         }
         LocalCall::SetWorkerVariable(WorkerVariable { variable, value }) => {
             let set = move |node: &dyn RunningNode| match node.set_variable(&variable, &value) {
-                Ok(value) => Ok(json!(WorkerVariable { variable, value })),
+                Ok(value) => Ok(part_of(
+                    api::SetWorkerVariable,
+                    &WorkerVariable { variable, value },
+                )),
                 Err(error) => Err(error.to_string()),
             };
             run_blocking(admin, set).await
@@ -107,9 +122,9 @@ pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
 /// caller.
 pub async fn answer_peer(admin: &Admin, peer: NodeId, call: LocalCall) -> LocalAnswer {
     let (action, details) = match &call {
-        LocalCall::SetWorkerVariable(asked) => ("SetWorkerVariable", json!(asked)),
-        LocalCall::LaunchRepairOperation(asked) => ("LaunchRepairOperation", json!(asked)),
-        LocalCall::CreateMetadataSnapshot => ("CreateMetadataSnapshot", Value::Null),
+        LocalCall::SetWorkerVariable(asked) => (api::SetWorkerVariable.name, json!(asked)),
+        LocalCall::LaunchRepairOperation(asked) => (api::LaunchRepairOperation.name, json!(asked)),
+        LocalCall::CreateMetadataSnapshot => (api::CreateMetadataSnapshot.name, Value::Null),
         LocalCall::GetNodeInfo
         | LocalCall::GetNodeStatistics
         | LocalCall::ListWorkers(_)
@@ -141,6 +156,15 @@ pub async fn answer_peer(admin: &Admin, peer: NodeId, call: LocalCall) -> LocalA
         "failed"
     });
     answer
+}
+
+/// Encodes this node's part of the response to a call. The call is only passed so that the compiler
+/// checks the type of `part`.
+fn part_of<const IS_POST: bool, Request, T: Serialize>(
+    _: ApiCall<IS_POST, Request, MultiResponse<T>>,
+    part: &T,
+) -> Value {
+    json!(part)
 }
 
 fn node_info(identity: &NodeIdentity) -> LocalGetNodeInfoResponse {

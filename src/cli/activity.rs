@@ -7,14 +7,12 @@ use super::each_node::{failure, nodes, short};
 use super::error::CliError;
 use super::report::{Report, or_dash, table};
 use serde_json::json;
-use troupe_admin::model::{
-    MultiResponse, RecentRequest, RecentRequestsResp, TrafficMinute, TrafficResp,
-};
+use troupe_admin::api;
+use troupe_admin::model::{MultiResponse, RecentRequest, RecentRequestsResp, TrafficMinute};
 
 pub(super) async fn run(client: &Client) -> Result<Report, CliError> {
-    let traffic: MultiResponse<TrafficResp> = client.get("GetTraffic", &[nodes(true)]).await?;
-    let recent: MultiResponse<RecentRequestsResp> =
-        client.get("ListRecentRequests", &[nodes(true)]).await?;
+    let traffic = client.get(api::GetTraffic, &[nodes(true)]).await?;
+    let recent = client.get(api::ListRecentRequests, &[nodes(true)]).await?;
     let hour = traffic.success.iter().map(|(node, traffic)| {
         let mut sum = TrafficMinute::default();
         traffic.minutes.iter().for_each(|minute| sum.add(minute));

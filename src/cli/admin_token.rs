@@ -4,11 +4,8 @@ use super::error::CliError;
 use super::expiration::{Expiration, NewExpiration, delete_all, expiration_text};
 use super::report::{Report, confirm, fields, note, or_dash, table};
 use clap::{Args, Subcommand};
-use serde_json::json;
-use troupe_admin::is_scope;
-use troupe_admin::model::{
-    CreateAdminTokenResponse, GetAdminTokenInfoResponse, UpdateAdminTokenRequestBody,
-};
+use troupe_admin::model::{GetAdminTokenInfoResponse, UpdateAdminTokenRequestBody};
+use troupe_admin::{api, is_scope};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum AdminTokenCommand {
@@ -102,25 +99,25 @@ pub(super) async fn run(client: &Client, command: AdminTokenCommand) -> Result<R
             yes,
         } => delete(client, &token, with_descendants, yes).await,
         AdminTokenCommand::DeleteExpired { yes } => {
-            let tokens: Vec<GetAdminTokenInfoResponse> = client.get("ListAdminTokens", &[]).await?;
+            let tokens = client.get(api::ListAdminTokens, &[]).await?;
             let ids = tokens
                 .into_iter()
                 .filter(|token| token.expired)
                 .filter_map(|token| token.id)
                 .collect();
-            delete_all(client, "admin token", "DeleteAdminToken", ids, yes).await
+            delete_all(client, "admin token", api::DeleteAdminToken, ids, yes).await
         }
     }
 }
 
 async fn find(client: &Client, search: &str) -> Result<GetAdminTokenInfoResponse, CliError> {
     Ok(client
-        .get("GetAdminTokenInfo", &[("search", search)])
+        .get(api::GetAdminTokenInfo, &[("search", search)])
         .await?)
 }
 
 async fn list(client: &Client) -> Result<Report, CliError> {
-    let tokens: Vec<GetAdminTokenInfoResponse> = client.get("ListAdminTokens", &[]).await?;
+    let tokens = client.get(api::ListAdminTokens, &[]).await?;
     let rows = tokens.iter().map(|token| {
         let created = token.created.clone().unwrap_or_default();
         let expiration = expiration_of(token);
@@ -152,7 +149,7 @@ async fn create(client: &Client, args: CreateTokenArgs) -> Result<Report, CliErr
         never_expires: false,
         scope: args.scope,
     };
-    let made: CreateAdminTokenResponse = client.post("CreateAdminToken", &[], &request).await?;
+    let made = client.post(api::CreateAdminToken, &[], &request).await?;
 
     if !has_scope {
         note!(
@@ -177,7 +174,7 @@ async fn update(
     let id = id_of(&find(client, token).await?);
     Ok(show(
         &client
-            .post("UpdateAdminToken", &[("id", &id)], &change)
+            .post(api::UpdateAdminToken, &[("id", &id)], &change)
             .await?,
     ))
 }
@@ -216,9 +213,7 @@ async fn delete(
             if with_descendants { "true" } else { "" },
         ),
     ];
-    client
-        .post::<()>("DeleteAdminToken", &query, &json!({}))
-        .await?;
+    client.post(api::DeleteAdminToken, &query, &()).await?;
 
     let mut text = format!("Admin token {id} was deleted.");
     if !descendants.is_empty() {

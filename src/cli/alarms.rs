@@ -5,10 +5,11 @@ use super::each_node::{failure, nodes, short};
 use super::error::CliError;
 use super::report::{Report, harmless_line};
 use std::collections::BTreeMap;
+use troupe_admin::api;
 use troupe_admin::model::{AlarmResp, MultiResponse};
 
 pub(super) async fn run(client: &Client) -> Result<Report, CliError> {
-    let answers: MultiResponse<Vec<AlarmResp>> = client.get("ListAlarms", &[nodes(true)]).await?;
+    let answers = client.get(api::ListAlarms, &[nodes(true)]).await?;
     Ok(report(&answers))
 }
 

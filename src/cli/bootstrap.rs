@@ -11,6 +11,7 @@
 use super::provision::{Defaults, ProvisionError, audit, provision_defaults, role_of_disk};
 use serde_json::json;
 use std::time::{Duration, Instant};
+use troupe_admin::api;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::NodeId;
 use troupe_config::Config;
@@ -91,7 +92,7 @@ async fn offer_role_or_apply_layout(
             })
             .await?;
         audit(
-            "UpdateClusterLayout",
+            api::UpdateClusterLayout.name,
             json!({ "node": node.to_string(), "expectedNodes": expect }),
         );
         return Ok(());
@@ -112,7 +113,7 @@ async fn offer_role_or_apply_layout(
     if unlinked.is_empty() && waited >= TURN * rank as u32 {
         control.change(Command::ApplyLayout { version: 1 }).await?;
         audit(
-            "ApplyClusterLayout",
+            api::ApplyClusterLayout.name,
             json!({ "version": 1, "nodes": offered.len() }),
         );
     }

@@ -5,13 +5,12 @@ use super::report::{Report, confirm, fields, table};
 use super::search::{find_bucket, find_key};
 use clap::{Args, Subcommand};
 use reqwest::StatusCode;
-use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use troupe_admin::api;
 use troupe_admin::model::{
     ApiBucketKeyPerm, ApiBucketQuotas, ApiCorsRule, BucketAliasRequest, BucketKeyPermChangeRequest,
-    CreateBucketRequest, DeletedBucketResp, GetBucketInfoKey, GetBucketInfoResponse,
-    ListBucketsResponseItem, ListLargestPartitionsResponse, UpdateBucketRequestBody,
+    CreateBucketRequest, GetBucketInfoKey, GetBucketInfoResponse, UpdateBucketRequestBody,
 };
 use troupe_base::ids::PartitionKey;
 use troupe_config::Bytes;
@@ -187,7 +186,7 @@ pub(super) async fn run(client: &Client, command: BucketCommand) -> Result<Repor
                 global_alias: Some(name.clone()),
                 local_alias: None,
             };
-            let made: GetBucketInfoResponse = client.post("CreateBucket", &[], &request).await?;
+            let made = client.post(api::CreateBucket, &[], &request).await?;
             let text = format!("Bucket {name} was created, with id {}.", made.id);
             Ok(Report::new(&made, text).short(&made.id))
         }
@@ -195,7 +194,7 @@ pub(super) async fn run(client: &Client, command: BucketCommand) -> Result<Repor
             let found = find_bucket(client, &bucket).await?;
             confirm(yes, &format!("Delete bucket {bucket}, {}?", found.id))?;
             client
-                .post::<()>("DeleteBucket", &[("id", &found.id)], &json!({}))
+                .post(api::DeleteBucket, &[("id", &found.id)], &())
                 .await?;
             Ok(Report::done(format!(
                 "Bucket {bucket} was deleted. For a day, `troupe bucket undelete` brings it back."
@@ -211,21 +210,21 @@ pub(super) async fn run(client: &Client, command: BucketCommand) -> Result<Repor
                 client,
                 args.permissions,
                 args.extent,
-                "AllowBucketKey",
+                api::AllowBucketKey,
                 "allow",
             )
             .await
         }
         BucketCommand::SetQuotas(args) => set_quotas(client, args).await,
         BucketCommand::Deny(args) => {
-            change_permissions(client, args, Extent::default(), "DenyBucketKey", "deny").await
+            change_permissions(client, args, Extent::default(), api::DenyBucketKey, "deny").await
         }
         BucketCommand::Cors(args) => cors(client, args).await,
     }
 }
 
 async fn undelete(client: &Client, name: Option<String>, alias: &str) -> Result<Report, CliError> {
-    let mut deleted: Vec<DeletedBucketResp> = client.get("ListDeletedBuckets", &[]).await?;
+    let mut deleted = client.get(api::ListDeletedBuckets, &[]).await?;
     let Some(name) = name else {
         let rows = deleted.iter().map(|bucket| {
             vec![
@@ -249,7 +248,7 @@ async fn undelete(client: &Client, name: Option<String>, alias: &str) -> Result<
     };
 
     let query = [("id", bucket.id.as_str()), ("globalAlias", alias)];
-    match client.post("UndeleteBucket", &query, &json!({})).await {
+    match client.post(api::UndeleteBucket, &query, &()).await {
         Err(ClientError::Refused {
             status: status @ StatusCode::CONFLICT,
             mut message,
@@ -269,8 +268,9 @@ async fn undelete(client: &Client, name: Option<String>, alias: &str) -> Result<
 
 async fn largest(client: &Client, bucket: &str) -> Result<Report, CliError> {
     let id = find_bucket(client, bucket).await?.id;
-    let found: ListLargestPartitionsResponse =
-        client.get("ListLargestPartitions", &[("id", &id)]).await?;
+    let found = client
+        .get(api::ListLargestPartitions, &[("id", &id)])
+        .await?;
     // Clients choose the partition keys, so escape control characters before they reach the
     // terminal.
     let rows = found.partitions.iter().map(|row| {
@@ -302,8 +302,7 @@ async fn largest(client: &Client, bucket: &str) -> Result<Report, CliError> {
 }
 
 async fn list(client: &Client) -> Result<Report, CliError> {
-    let buckets: Vec<ListBucketsResponseItem> =
-        client.get("ListBuckets", &[("totals", "true")]).await?;
+    let buckets = client.get(api::ListBuckets, &[("totals", "true")]).await?;
     let rows = buckets.iter().map(|bucket| {
         let local = bucket
             .local_aliases
@@ -403,7 +402,7 @@ async fn alias(client: &Client, args: AliasArgs) -> Result<Report, CliError> {
         None => None,
     };
     let request = alias_request(bucket.id, key, &args.new);
-    let bucket: GetBucketInfoResponse = client.post("AddBucketAlias", &[], &request).await?;
+    let bucket = client.post(api::AddBucketAlias, &[], &request).await?;
     Ok(Report::new(
         &bucket,
         format!("{} is now a name of bucket {}.", args.new, args.existing),
@@ -413,8 +412,8 @@ async fn alias(client: &Client, args: AliasArgs) -> Result<Report, CliError> {
 async fn unalias(client: &Client, args: UnaliasArgs) -> Result<Report, CliError> {
     let request = match args.local {
         None => {
-            let bucket: GetBucketInfoResponse = client
-                .get("GetBucketInfo", &[("globalAlias", &args.name)])
+            let bucket = client
+                .get(api::GetBucketInfo, &[("globalAlias", &args.name)])
                 .await?;
             alias_request(bucket.id, None, &args.name)
         }
@@ -436,7 +435,7 @@ async fn unalias(client: &Client, args: UnaliasArgs) -> Result<Report, CliError>
         }
     };
 
-    let bucket: GetBucketInfoResponse = client.post("RemoveBucketAlias", &[], &request).await?;
+    let bucket = client.post(api::RemoveBucketAlias, &[], &request).await?;
     Ok(Report::new(
         &bucket,
         format!("{} is no longer a name of a bucket.", args.name),
@@ -464,7 +463,7 @@ async fn change_permissions(
     client: &Client,
     args: PermissionArgs,
     extent: Extent,
-    call: &str,
+    call: api::Post<BucketKeyPermChangeRequest, GetBucketInfoResponse>,
     verb: &'static str,
 ) -> Result<Report, CliError> {
     let permissions = ApiBucketKeyPerm {
@@ -489,7 +488,7 @@ async fn change_permissions(
             .map(|name| name.as_str().to_owned()),
         whole_bucket: extent.whole_bucket,
     };
-    let bucket: GetBucketInfoResponse = client.post(call, &[], &request).await?;
+    let bucket = client.post(call, &[], &request).await?;
 
     let is_key = |key: &&GetBucketInfoKey| key.access_key_id == access_key_id;
     let now = bucket
@@ -527,7 +526,7 @@ async fn set_quotas(client: &Client, args: QuotaArgs) -> Result<Report, CliError
     };
     Ok(show(
         &client
-            .post("UpdateBucket", &[("id", &bucket.id)], &request)
+            .post(api::UpdateBucket, &[("id", &bucket.id)], &request)
             .await?,
     ))
 }
@@ -548,8 +547,8 @@ async fn cors(client: &Client, args: CorsArgs) -> Result<Report, CliError> {
         cors_rules: Some(rules),
         ..UpdateBucketRequestBody::default()
     };
-    let bucket: GetBucketInfoResponse = client
-        .post("UpdateBucket", &[("id", &bucket.id)], &request)
+    let bucket = client
+        .post(api::UpdateBucket, &[("id", &bucket.id)], &request)
         .await?;
     Ok(Report::new(
         &bucket,

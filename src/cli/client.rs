@@ -18,8 +18,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::time::{sleep, timeout};
 use troupe_admin::model::ErrorBody;
-use troupe_admin::path_of;
 use troupe_admin::socket::ShortPath;
+use troupe_admin::{api, path_of};
 use troupe_gateway::edge::NOT_APPLIED;
 
 /// A client for the admin API of one node.
@@ -155,25 +155,29 @@ impl Client {
 
     pub(super) async fn get<T: DeserializeOwned>(
         &self,
-        call: &str,
+        call: api::Get<T>,
         query: &[(&str, &str)],
     ) -> Result<T, ClientError> {
-        self.call(Method::GET, call, query, Vec::new()).await
+        self.call(Method::GET, call.name, query, Vec::new()).await
     }
 
-    pub(super) async fn post<T: DeserializeOwned>(
+    pub(super) async fn post<Request: Serialize, T: DeserializeOwned>(
         &self,
-        call: &str,
+        call: api::Post<Request, T>,
         query: &[(&str, &str)],
-        body: &impl Serialize,
+        body: &Request,
     ) -> Result<T, ClientError> {
         let body = serde_json::to_vec(body).expect("the bodies of the admin API have a JSON form");
-        self.call(Method::POST, call, query, body).await
+        self.call(Method::POST, call.name, query, body).await
     }
 
     /// Makes a call whose request and response are binary.
-    pub(super) async fn binary(&self, call: &str, body: Vec<u8>) -> Result<Vec<u8>, ClientError> {
-        self.send(Method::POST, call, &[], body).await
+    pub(super) async fn binary(
+        &self,
+        call: api::Post<api::Binary, api::Binary>,
+        body: Vec<u8>,
+    ) -> Result<Vec<u8>, ClientError> {
+        self.send(Method::POST, call.name, &[], body).await
     }
 
     /// Checks that the node is reachable. Any HTTP response counts as success, even an error
@@ -182,7 +186,8 @@ impl Client {
         self.exchange(self.probe()).await.map(drop)
     }
 
-    /// Makes a call whose response is JSON.
+    /// Makes the call with the name `call`, whose response is JSON. Use [`Client::get`] or
+    /// [`Client::post`] instead, unless the call is only known at run time.
     pub(super) async fn call<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -276,7 +281,7 @@ impl Client {
     /// Builds a liveness probe. The call `Live` needs no token scope, and does not wait for the
     /// disk or for other nodes.
     fn probe(&self) -> RequestBuilder {
-        self.http.get(self.url_of("Live", &[]))
+        self.http.get(self.url_of(api::Live.name, &[]))
     }
 
     fn failure(&self, error: &reqwest::Error) -> ClientError {
@@ -381,7 +386,7 @@ mod tests {
             }
         };
         tokio::select! {
-            result = client.binary("CreateKey", Vec::new()) => result,
+            result = client.binary(api::CreateBackup, Vec::new()) => result,
             never = serve => never,
         }
     }
@@ -422,7 +427,7 @@ mod tests {
     fn a_call_keeps_the_path_of_a_proxy_and_escapes_its_query() {
         let builder = ClientBuilder::new().tls_certs_only([]);
         let client = Client::at_port("http://proxy/admin/".parse().unwrap(), builder).unwrap();
-        let url = client.url_of("GetKeyInfo", &[("search", "a&b+ü#")]);
+        let url = client.url_of(api::GetKeyInfo.name, &[("search", "a&b+ü#")]);
         assert_eq!(
             url.as_str(),
             "http://proxy/admin/v2/GetKeyInfo?search=a%26b%2B%C3%BC%23"

@@ -4,6 +4,7 @@ use super::client::Client;
 use super::error::CliError;
 use super::report::Report;
 use clap::Args;
+use troupe_admin::api;
 use troupe_admin::model::CreateConsoleLinkResponse;
 
 #[derive(Debug, Args)]
@@ -30,7 +31,7 @@ pub(super) async fn link(
     client: &Client,
     url: Option<String>,
 ) -> Result<(String, CreateConsoleLinkResponse), CliError> {
-    let link: CreateConsoleLinkResponse = client.post("CreateConsoleLink", &[], &()).await?;
+    let link = client.post(api::CreateConsoleLink, &[], &()).await?;
     let origin = url
         .or_else(|| client.endpoint().map(ToString::to_string))
         .or_else(|| link.origin.clone());

@@ -11,6 +11,7 @@ use super::search::{find_bucket, find_key, find_key_with_secret};
 use clap::{ArgGroup, Args};
 use jiff::Timestamp;
 use serde_json::json;
+use troupe_admin::api;
 use troupe_admin::model::{GetKeyInfoResponse, KeyInfoBucketResponse, RevokeCredentialsRequest};
 use troupe_base::clock::wall_now;
 use troupe_base::ids::PartitionKey;
@@ -159,9 +160,7 @@ pub(super) async fn revoke(client: &Client, args: RevokeArgs) -> Result<Report, 
         subject,
         all_partitions,
     };
-    client
-        .post::<()>("RevokeCredentials", &[], &request)
-        .await?;
+    client.post(api::RevokeCredentials, &[], &request).await?;
     Ok(Report::done(text))
 }
 

@@ -7,7 +7,7 @@ use super::report::{Report, confirm};
 use clap::Args;
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
-use serde_json::json;
+use troupe_admin::api;
 use troupe_base::clock::wall_now;
 
 /// The expiration options of a new key or token.
@@ -87,7 +87,7 @@ pub(super) fn time_from_now(time: &str) -> Result<Timestamp, String> {
 pub(super) async fn delete_all(
     client: &Client,
     what: &str,
-    call: &str,
+    call: api::Post<(), ()>,
     ids: Vec<String>,
     yes: bool,
 ) -> Result<Report, CliError> {
@@ -102,7 +102,7 @@ pub(super) async fn delete_all(
         ),
     )?;
     for id in &ids {
-        client.post::<()>(call, &[("id", id)], &json!({})).await?;
+        client.post(call, &[("id", id)], &()).await?;
     }
     Ok(Report::new(&ids, format!("Deleted:\n{list}")).short(list))
 }

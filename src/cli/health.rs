@@ -9,7 +9,7 @@ use clap::Args;
 use jiff::SignedDuration;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
-use troupe_admin::model::{GetClusterHealthResponse, GetClusterLayoutHistoryResponse};
+use troupe_admin::api;
 use troupe_base::clock::monotonic_now;
 
 /// The interval between the checks of `troupe healthcheck --wait`.
@@ -57,7 +57,7 @@ pub(super) async fn healthcheck(
 /// Reports the health of the cluster, and makes the command fail if any shard lacks a quorum. A
 /// degraded cluster still has a quorum for every shard, so the command succeeds.
 pub(super) async fn show(client: &Client) -> Result<Report, CliError> {
-    let health: GetClusterHealthResponse = client.get("GetClusterHealth", &[]).await?;
+    let health = client.get(api::GetClusterHealth, &[]).await?;
     let served = health.partitions_quorum;
     let all = health.partitions;
     let text = fields(&[
@@ -87,7 +87,7 @@ pub(super) async fn show(client: &Client) -> Result<Report, CliError> {
 /// Checks that the node reports itself ready to serve reads and writes, so that a load balancer may
 /// send it requests.
 async fn serves(client: &Client) -> Result<Report, CliError> {
-    let health: GetClusterHealthResponse = client.get("GetClusterHealth", &[]).await?;
+    let health = client.get(api::GetClusterHealth, &[]).await?;
     match &health.not_ready {
         None => Ok(Report::new(&health, "")),
         Some(reason) => Err(CliError::NotServed {
@@ -100,15 +100,14 @@ async fn serves(client: &Client) -> Result<Report, CliError> {
 /// layout change is in progress, and this node is ready. A layout change matters because reads
 /// still need the replicas of the older version while shards move.
 async fn is_whole(client: &Client) -> Result<Report, CliError> {
-    let health: GetClusterHealthResponse = client.get("GetClusterHealth", &[]).await?;
+    let health = client.get(api::GetClusterHealth, &[]).await?;
     if health.status != "healthy" {
         return Err(CliError::NotWhole {
             whole: health.partitions_all_ok,
             all: health.partitions,
         });
     }
-    let layout: GetClusterLayoutHistoryResponse =
-        client.get("GetClusterLayoutHistory", &[]).await?;
+    let layout = client.get(api::GetClusterLayoutHistory, &[]).await?;
     if layout.min_ack < layout.current_version {
         return Err(CliError::Moving {
             version: layout.current_version,

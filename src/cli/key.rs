@@ -9,12 +9,10 @@ use super::search::{find_key, find_key_with_secret};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
 use k2v_client::ConnectionUrl;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::io;
-use troupe_admin::model::{
-    GetKeyInfoResponse, ImportKeyRequest, KeyPerm, ListKeysResponseItem, LocalGetNodeInfoResponse,
-    MultiResponse, UpdateKeyRequestBody,
-};
+use troupe_admin::api;
+use troupe_admin::model::{GetKeyInfoResponse, ImportKeyRequest, KeyPerm, UpdateKeyRequestBody};
 use troupe_config::{Bytes, Config, ListenAddr, cleaned};
 use troupe_node::reachable;
 use troupe_shell_word::quoted;
@@ -170,7 +168,7 @@ pub(super) async fn run(
                 limits: args.limits.changes(),
                 ..UpdateKeyRequestBody::default()
             };
-            let key = client.post("CreateKey", &[], &request).await?;
+            let key = client.post(api::CreateKey, &[], &request).await?;
             Ok(show(&key).followed_by(&export_url(&key, config)))
         }
         KeyCommand::Rename { key, new_name } => {
@@ -220,7 +218,7 @@ pub(super) async fn run(
 }
 
 async fn list(client: &Client) -> Result<Report, CliError> {
-    let keys: Vec<ListKeysResponseItem> = client.get("ListKeys", &[]).await?;
+    let keys = client.get(api::ListKeys, &[]).await?;
     let rows = keys.iter().map(|key| {
         let expiration = expiration_text(key.expiration.as_deref(), key.expired);
         vec![
@@ -248,7 +246,7 @@ fn bare(text: &str) -> Report {
 /// `AWS_REGION`.
 async fn export_env(client: &Client, search: &str) -> Result<Report, CliError> {
     let key = find_key_with_secret(client, search).await?;
-    let own: MultiResponse<LocalGetNodeInfoResponse> = client.get("GetNodeInfo", &[]).await?;
+    let own = client.get(api::GetNodeInfo, &[]).await?;
     let node = own
         .success
         .values()
@@ -406,7 +404,7 @@ async fn update(
 ) -> Result<Report, CliError> {
     let id = find_key(client, key).await?.access_key_id;
     Ok(show(
-        &client.post("UpdateKey", &[("id", &id)], &change).await?,
+        &client.post(api::UpdateKey, &[("id", &id)], &change).await?,
     ))
 }
 
@@ -421,20 +419,18 @@ async fn delete(client: &Client, key: &str, yes: bool) -> Result<Report, CliErro
          troupe key set {id} --expires-in 1s\n\nDelete access key {id}, {name}?"
     );
     confirm(yes, &question)?;
-    client
-        .post::<()>("DeleteKey", &[("id", &id)], &json!({}))
-        .await?;
+    client.post(api::DeleteKey, &[("id", &id)], &()).await?;
     Ok(Report::done(format!("Key {id} was deleted.")))
 }
 
 async fn delete_expired(client: &Client, yes: bool) -> Result<Report, CliError> {
-    let keys: Vec<ListKeysResponseItem> = client.get("ListKeys", &[]).await?;
+    let keys = client.get(api::ListKeys, &[]).await?;
     let ids = keys
         .into_iter()
         .filter(|key| key.expired)
         .map(|key| key.id)
         .collect();
-    delete_all(client, "access key", "DeleteKey", ids, yes).await
+    delete_all(client, "access key", api::DeleteKey, ids, yes).await
 }
 
 async fn import(client: &Client, args: ImportArgs) -> Result<Report, CliError> {
@@ -455,5 +451,5 @@ async fn import(client: &Client, args: ImportArgs) -> Result<Report, CliError> {
         secret_access_key: cleaned(&secret_access_key).to_owned(),
         name: Some(args.name),
     };
-    Ok(show(&client.post("ImportKey", &[], &request).await?))
+    Ok(show(&client.post(api::ImportKey, &[], &request).await?))
 }

@@ -1,4 +1,4 @@
-use super::client::{Client, ClientError};
+use super::client::Client;
 use super::each_node::short;
 use super::error::CliError;
 use super::layout_config::{ConfigArgs, config, described};
@@ -7,13 +7,11 @@ use super::replace::{self, ReplaceArgs};
 use super::report::{Report, confirm, or_dash, table};
 use super::status::capacity;
 use clap::{Args, Subcommand};
-use serde_json::json;
+use troupe_admin::api;
 use troupe_admin::model::{
-    ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, CancelClusterLayoutRequest,
-    ClusterLayoutSkipDeadNodesRequest, ClusterLayoutSkipDeadNodesResponse,
-    GetClusterLayoutHistoryResponse, GetClusterLayoutResponse, GetClusterStatusResponse,
-    NodeAssignedRole, NodeRoleAction, NodeRoleChange, PreviewClusterLayoutChangesResponse,
-    UpdateClusterLayoutRequest,
+    ApplyClusterLayoutRequest, CancelClusterLayoutRequest, ClusterLayoutSkipDeadNodesRequest,
+    GetClusterLayoutResponse, GetClusterStatusResponse, NodeAssignedRole, NodeRoleAction,
+    NodeRoleChange, PreviewClusterLayoutChangesResponse, UpdateClusterLayoutRequest,
 };
 use troupe_config::{Bytes, duration};
 
@@ -121,8 +119,9 @@ pub(super) async fn run(client: &Client, command: LayoutCommand) -> Result<Repor
         LayoutCommand::Replace(args) => replace::run(client, &args).await,
         LayoutCommand::Cancel { version, yes } => cancel(client, version, yes).await,
         LayoutCommand::Revert { yes: _ } => {
-            let layout: GetClusterLayoutResponse =
-                client.post("RevertClusterLayout", &[], &json!({})).await?;
+            let layout = client
+                .post(api::RevertClusterLayout, &[], &Default::default())
+                .await?;
             Ok(Report::new(&layout, "The staged changes are discarded."))
         }
         LayoutCommand::History => history(client).await,
@@ -149,7 +148,7 @@ async fn removal(client: &Client, node: &str) -> Result<NodeRoleChange, CliError
 }
 
 async fn assign(client: &Client, args: AssignArgs) -> Result<Report, CliError> {
-    let layout: GetClusterLayoutResponse = client.get("GetClusterLayout", &[]).await?;
+    let layout = client.get(api::GetClusterLayout, &[]).await?;
     let mut roles = Vec::new();
     for node in &args.nodes {
         let id = find_node(client, node).await?;
@@ -205,8 +204,7 @@ fn next_role(
 }
 
 async fn stage(client: &Client, changes: UpdateClusterLayoutRequest) -> Result<Report, CliError> {
-    let layout: GetClusterLayoutResponse =
-        client.post("UpdateClusterLayout", &[], &changes).await?;
+    let layout = client.post(api::UpdateClusterLayout, &[], &changes).await?;
     if !layout.has_staged() {
         return Ok(Report::new(
             &layout,
@@ -222,8 +220,8 @@ async fn stage(client: &Client, changes: UpdateClusterLayoutRequest) -> Result<R
 }
 
 async fn show(client: &Client) -> Result<Report, CliError> {
-    let layout: GetClusterLayoutResponse = client.get("GetClusterLayout", &[]).await?;
-    let status: GetClusterStatusResponse = client.get("GetClusterStatus", &[]).await?;
+    let layout = client.get(api::GetClusterLayout, &[]).await?;
+    let status = client.get(api::GetClusterStatus, &[]).await?;
 
     let head = ["ID", "Tags", "Zone", "Capacity", "Shards", "State"];
     let rows = layout.roles.iter().map(|role| {
@@ -275,7 +273,7 @@ fn state_of(status: &GetClusterStatusResponse, id: &str) -> String {
 
 async fn preview(client: &Client, next: u64) -> Result<String, CliError> {
     let preview = client
-        .post("PreviewClusterLayoutChanges", &[], &json!({}))
+        .post(api::PreviewClusterLayoutChanges, &[], &Default::default())
         .await?;
 
     Ok(match preview {
@@ -337,7 +335,7 @@ fn change_row(change: &NodeRoleChange, status: &GetClusterStatusResponse) -> Vec
 async fn apply(client: &Client, version: u64, allow_down_nodes: bool) -> Result<Report, CliError> {
     if !allow_down_nodes {
         let preview = client
-            .post("PreviewClusterLayoutChanges", &[], &json!({}))
+            .post(api::PreviewClusterLayoutChanges, &[], &Default::default())
             .await?;
         // Ignore an error in the preview: `ApplyClusterLayout` below then fails with the reason.
         if let PreviewClusterLayoutChangesResponse::Success {
@@ -357,20 +355,14 @@ async fn apply(client: &Client, version: u64, allow_down_nodes: bool) -> Result<
     }
 
     let request = ApplyClusterLayoutRequest { version };
-    let applied: ApplyClusterLayoutResponse =
-        client.post("ApplyClusterLayout", &[], &request).await?;
+    let applied = client.post(api::ApplyClusterLayout, &[], &request).await?;
     Ok(Report::new(&applied, applied.message.join("\n")))
 }
 
 async fn cancel(client: &Client, version: u64, yes: bool) -> Result<Report, CliError> {
-    let call = async |dry_run| -> Result<ApplyClusterLayoutResponse, ClientError> {
-        client
-            .post(
-                "CancelClusterLayout",
-                &[],
-                &CancelClusterLayoutRequest { version, dry_run },
-            )
-            .await
+    let call = async |dry_run| {
+        let request = CancelClusterLayoutRequest { version, dry_run };
+        client.post(api::CancelClusterLayout, &[], &request).await
     };
     confirm(
         yes,
@@ -384,8 +376,7 @@ async fn cancel(client: &Client, version: u64, yes: bool) -> Result<Report, CliE
 }
 
 async fn history(client: &Client) -> Result<Report, CliError> {
-    let history: GetClusterLayoutHistoryResponse =
-        client.get("GetClusterLayoutHistory", &[]).await?;
+    let history = client.get(api::GetClusterLayoutHistory, &[]).await?;
     let rows = history.versions.iter().map(|version| {
         let status = format!("{:?}", version.status).to_lowercase();
         let storage = version.storage_nodes.to_string();
@@ -414,8 +405,8 @@ async fn skip_dead_nodes(
     client: &Client,
     request: ClusterLayoutSkipDeadNodesRequest,
 ) -> Result<Report, CliError> {
-    let skipped: ClusterLayoutSkipDeadNodesResponse = client
-        .post("ClusterLayoutSkipDeadNodes", &[], &request)
+    let skipped = client
+        .post(api::ClusterLayoutSkipDeadNodes, &[], &request)
         .await?;
     let version = request.version;
     if skipped.ack_updated.is_empty() {
@@ -448,7 +439,7 @@ async fn skip_dead_nodes(
 /// Resolves `prefix` to the full id of a known node, and fails unless exactly one node matches. A
 /// full id is accepted even if it is unknown, because a node may get its role before it connects.
 async fn find_node(client: &Client, prefix: &str) -> Result<String, CliError> {
-    let status: GetClusterStatusResponse = client.get("GetClusterStatus", &[]).await?;
-    let layout: GetClusterLayoutResponse = client.get("GetClusterLayout", &[]).await?;
+    let status = client.get(api::GetClusterStatus, &[]).await?;
+    let layout = client.get(api::GetClusterLayout, &[]).await?;
     pick_node(known_nodes(&status, &layout), prefix)
 }

@@ -5,6 +5,7 @@ use super::error::CliError;
 use super::report::{Report, confirm};
 use clap::{ArgGroup, Args};
 use std::collections::BTreeSet;
+use troupe_admin::api;
 use troupe_admin::model::{
     ApiLayoutParameters, ApiZoneRedundancy, ConsistencyMode, GetClusterLayoutResponse,
     LayoutParameterChanges, NodeRoleAction, NodeRoleChange, UpdateClusterLayoutRequest, are_weaker,
@@ -52,7 +53,7 @@ pub(super) async fn config(client: &Client, args: ConfigArgs) -> Result<Report, 
         }),
     };
 
-    let layout: GetClusterLayoutResponse = client.get("GetClusterLayout", &[]).await?;
+    let layout = client.get(api::GetClusterLayout, &[]).await?;
     if let Some(zone) = changes
         .leader_zones
         .iter()
@@ -81,8 +82,7 @@ pub(super) async fn config(client: &Client, args: ConfigArgs) -> Result<Report, 
         roles: Vec::new(),
         parameters: Some(changes),
     };
-    let layout: GetClusterLayoutResponse =
-        client.post("UpdateClusterLayout", &[], &request).await?;
+    let layout = client.post(api::UpdateClusterLayout, &[], &request).await?;
 
     let now = &layout.parameters;
     let next = layout.staged_parameters.as_ref().unwrap_or(now);

@@ -3,8 +3,8 @@ use super::each_node::{failure, nodes, short};
 use super::error::CliError;
 use super::report::{Report, confirm, note, table};
 use clap::Subcommand;
-use serde_json::{Value, json};
-use troupe_admin::model::MultiResponse;
+use serde_json::json;
+use troupe_admin::api;
 use troupe_base::limits::SHARD_COUNT;
 use troupe_config::Config;
 use troupe_control::NewCluster;
@@ -59,11 +59,11 @@ pub(super) enum MetaCommand {
 }
 
 pub(super) async fn snapshot(client: &Client, all: bool) -> Result<Report, CliError> {
-    let answers: MultiResponse<String> = client
-        .post("CreateMetadataSnapshot", &[nodes(all)], &())
+    let answers = client
+        .post(api::CreateMetadataSnapshot, &[nodes(all)], &())
         .await?;
-    let health = client.get::<Value>("GetClusterHealth", &[]).await;
-    if !health.is_ok_and(|health| health["knownNodes"] == 1) {
+    let health = client.get(api::GetClusterHealth, &[]).await;
+    if !health.is_ok_and(|health| health.known_nodes == 1) {
         note!("{INCOMPLETE}");
     }
     let rows = answers

@@ -5,9 +5,7 @@ use super::remote::RemoteError;
 use super::report::Report;
 use clap::Subcommand;
 use serde_json::json;
-use troupe_admin::model::{
-    ConnectNodeResponse, GetClusterStatusResponse, LocalGetNodeInfoResponse, MultiResponse,
-};
+use troupe_admin::api;
 use troupe_config::Config;
 use troupe_node::identity;
 use troupe_transport::PeerAddr;
@@ -36,8 +34,8 @@ pub(super) async fn run(client: &Client, command: &NodeCommand) -> Result<Report
 }
 
 async fn connect(client: &Client, peer: &PeerAddr) -> Result<Report, CliError> {
-    let results: Vec<ConnectNodeResponse> = client
-        .post("ConnectClusterNodes", &[], &[peer.to_string()])
+    let results = client
+        .post(api::ConnectClusterNodes, &[], &vec![peer.to_string()])
         .await?;
     match results.iter().find_map(|result| result.error.clone()) {
         None => Ok(Report::new(&results, format!("Connected to {peer}."))),
@@ -49,11 +47,10 @@ async fn connect(client: &Client, peer: &PeerAddr) -> Result<Report, CliError> {
 }
 
 async fn id(client: &Client) -> Result<Report, CliError> {
-    let own: MultiResponse<LocalGetNodeInfoResponse> =
-        client.get("GetNodeInfo", &[nodes(false)]).await?;
+    let own = client.get(api::GetNodeInfo, &[nodes(false)]).await?;
     failure(&own.error).map_or(Ok(()), Err)?;
     let id = own.success.into_keys().next().unwrap_or_default();
-    let status: GetClusterStatusResponse = client.get("GetClusterStatus", &[]).await?;
+    let status = client.get(api::GetClusterStatus, &[]).await?;
     let addr = status
         .nodes
         .into_iter()

@@ -6,6 +6,7 @@
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
+use troupe_admin::api;
 use troupe_audit::Initiator;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{BucketId, NodeId};
@@ -137,7 +138,7 @@ pub(crate) async fn single_node_layout(
     }
 
     audit(
-        "ApplyClusterLayout",
+        api::ApplyClusterLayout.name,
         json!({ "version": current.number + 1, "nodes": 1 }),
     );
     Ok(())
@@ -271,7 +272,7 @@ pub(crate) async fn development(
             })
             .await?;
         audit(
-            "AllowBucketKey",
+            api::AllowBucketKey.name,
             json!({ "bucketId": id.to_string(), "accessKeyId": credentials.id.to_string() }),
         );
     }
@@ -291,7 +292,7 @@ async fn bucket_called(control: &Control, name: &Alias) -> Result<BucketId, Prov
         })
         .await?;
     audit(
-        "CreateBucket",
+        api::CreateBucket.name,
         json!({ "id": id.to_string(), "globalAlias": name.as_str() }),
     );
     Ok(id)
@@ -318,7 +319,7 @@ async fn create_key(control: &Control, name: &FreeText) -> Result<Credentials, P
             limits: Limits::default(),
         })
         .await?;
-    audit("CreateKey", json!({ "id": id.to_string() }));
+    audit(api::CreateKey.name, json!({ "id": id.to_string() }));
     Ok(fresh)
 }
 

@@ -6,9 +6,10 @@ use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use std::time::Duration;
 use tokio::time::sleep;
+use troupe_admin::api;
 use troupe_admin::model::{
-    AcceptDataLossResponse, LocalLaunchRepairOperationRequest, LocalListWorkersRequest,
-    MultiResponse, RepairType, ScrubCommand, WorkerInfoResp, WorkerStateResp,
+    LocalLaunchRepairOperationRequest, LocalListWorkersRequest, RepairType, ScrubCommand,
+    WorkerInfoResp, WorkerStateResp,
 };
 use troupe_base::limits::SHARD_COUNT;
 
@@ -120,7 +121,7 @@ pub(super) async fn run(
         Repair::AcceptDataLoss if args.all_nodes => return Err(CliError::AcceptDataLossOnAll),
         Repair::AcceptDataLoss => {
             confirm(args.yes, DATA_LOSS_WARNING)?;
-            let accepted: AcceptDataLossResponse = client.post("AcceptDataLoss", &[], &()).await?;
+            let accepted = client.post(api::AcceptDataLoss, &[], &()).await?;
             let mut text = match &accepted.was_waiting {
                 Some(reason) => format!("The wait is over. It was: {reason}.\n{RESTORE_ADVICE}"),
                 None => {
@@ -138,8 +139,8 @@ pub(super) async fn run(
     };
 
     let body = LocalLaunchRepairOperationRequest { repair_type };
-    let answers: MultiResponse<()> = client
-        .post("LaunchRepairOperation", &[nodes(args.all_nodes)], &body)
+    let answers = client
+        .post(api::LaunchRepairOperation, &[nodes(args.all_nodes)], &body)
         .await?;
 
     let mut lines = Vec::new();
@@ -190,8 +191,9 @@ async fn wait(client: &Client, node: &str, bar: &ProgressBar) -> Result<String, 
 
 async fn repair_worker(client: &Client, node: &str) -> Result<WorkerInfoResp, CliError> {
     let all = LocalListWorkersRequest::default();
-    let answer: MultiResponse<Vec<WorkerInfoResp>> =
-        client.post("ListWorkers", &[("node", node)], &all).await?;
+    let answer = client
+        .post(api::ListWorkers, &[("node", node)], &all)
+        .await?;
     let mut workers = answer.success.into_values().flatten();
     workers
         .find(|worker| worker.name == WorkerInfoResp::REPAIR)

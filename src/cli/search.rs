@@ -2,6 +2,7 @@
 
 use super::client::Client;
 use super::error::CliError;
+use troupe_admin::api;
 use troupe_admin::model::{GetBucketInfoResponse, GetKeyInfoResponse};
 
 /// Finds a bucket by name, id or id prefix.
@@ -9,7 +10,9 @@ pub(super) async fn find_bucket(
     client: &Client,
     search: &str,
 ) -> Result<GetBucketInfoResponse, CliError> {
-    Ok(client.get("GetBucketInfo", &[("search", search)]).await?)
+    Ok(client
+        .get(api::GetBucketInfo, &[("search", search)])
+        .await?)
 }
 
 /// Finds a key by id, name or id prefix.
@@ -17,7 +20,7 @@ pub(super) async fn find_key(
     client: &Client,
     search: &str,
 ) -> Result<GetKeyInfoResponse, CliError> {
-    Ok(client.get("GetKeyInfo", &[("search", search)]).await?)
+    Ok(client.get(api::GetKeyInfo, &[("search", search)]).await?)
 }
 
 /// Finds a key by id, name or id prefix, and includes its secret in the response.
@@ -27,7 +30,7 @@ pub(super) async fn find_key_with_secret(
 ) -> Result<GetKeyInfoResponse, CliError> {
     Ok(client
         .get(
-            "GetKeyInfo",
+            api::GetKeyInfo,
             &[("search", search), ("showSecretKey", "true")],
         )
         .await?)

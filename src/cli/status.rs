@@ -5,10 +5,10 @@ use super::limits::{FAR_ZONE_FACTOR, FAR_ZONE_MARGIN_MS};
 use super::report::{Report, harmless_line, or_dash, table};
 use serde_json::json;
 use std::collections::BTreeMap;
+use troupe_admin::api;
 use troupe_admin::model::{
-    AlarmResp, FreeSpaceResp, GetClusterHealthResponse, GetClusterLayoutResponse,
-    GetClusterStatisticsResponse, GetClusterStatusResponse, LocalGetNodeStatisticsResponse,
-    LocalListWorkersRequest, MultiResponse, NodeResp, WorkerInfoResp,
+    AlarmResp, FreeSpaceResp, GetClusterStatusResponse, LocalListWorkersRequest, NodeResp,
+    WorkerInfoResp,
 };
 use troupe_config::{Bytes, duration};
 
@@ -34,9 +34,9 @@ const HEAD: [&str; 14] = [
 /// succeeds even if the cluster is unhealthy. Use `healthcheck` to test whether requests are
 /// served.
 pub(super) async fn status(client: &Client) -> Result<Report, CliError> {
-    let status: GetClusterStatusResponse = client.get("GetClusterStatus", &[]).await?;
-    let health: GetClusterHealthResponse = client.get("GetClusterHealth", &[]).await?;
-    let layout: GetClusterLayoutResponse = client.get("GetClusterLayout", &[]).await?;
+    let status = client.get(api::GetClusterStatus, &[]).await?;
+    let health = client.get(api::GetClusterHealth, &[]).await?;
+    let layout = client.get(api::GetClusterLayout, &[]).await?;
     let shards = |node: &NodeResp| {
         or_dash(
             layout
@@ -62,8 +62,8 @@ pub(super) async fn status(client: &Client) -> Result<Report, CliError> {
         busy_only: true,
         error_only: false,
     };
-    let workers: MultiResponse<Vec<WorkerInfoResp>> = client
-        .post("ListWorkers", &[("node", "*")], &wanted)
+    let workers = client
+        .post(api::ListWorkers, &[("node", "*")], &wanted)
         .await?;
     text += &syncing(&workers.success);
 
@@ -161,10 +161,11 @@ fn syncing(workers: &BTreeMap<String, Vec<WorkerInfoResp>>) -> String {
 }
 
 pub(super) async fn stats(client: &Client, all_nodes: bool) -> Result<Report, CliError> {
-    let cluster: GetClusterStatisticsResponse = client.get("GetClusterStatistics", &[]).await?;
+    let cluster = client.get(api::GetClusterStatistics, &[]).await?;
     let mut text = format!("==== CLUSTER ====\n{}", cluster.freeform);
-    let nodes: MultiResponse<LocalGetNodeStatisticsResponse> =
-        client.get("GetNodeStatistics", &[nodes(all_nodes)]).await?;
+    let nodes = client
+        .get(api::GetNodeStatistics, &[nodes(all_nodes)])
+        .await?;
     for (node, stats) in &nodes.success {
         text += &format!("\n==== NODE {} ====\n{}", short(node), stats.freeform);
     }

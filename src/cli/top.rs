@@ -9,7 +9,8 @@ use super::report::{Report, or_dash, table};
 use clap::{Args, value_parser};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use troupe_admin::model::{MultiResponse, TopResp, TopRow, TopUser};
+use troupe_admin::api;
+use troupe_admin::model::{TopResp, TopRow, TopUser};
 use troupe_config::Bytes;
 use troupe_gateway::metrics::{TOP_REPORTED_MAX, TOP_SECONDS_DEFAULT, TOP_SECONDS_MAX};
 
@@ -27,8 +28,8 @@ pub(super) struct TopArgs {
 
 pub(super) async fn run(client: &Client, args: &TopArgs) -> Result<Report, CliError> {
     let seconds = args.seconds.to_string();
-    let answers: MultiResponse<TopResp> = client
-        .get("GetTop", &[nodes(true), ("seconds", &seconds)])
+    let answers = client
+        .get(api::GetTop, &[nodes(true), ("seconds", &seconds)])
         .await?;
     let samples = || answers.success.values();
     let text = if samples().all(|sample| sample.buckets.is_empty() && sample.users.is_empty()) {

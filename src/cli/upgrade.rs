@@ -4,6 +4,7 @@ use super::client::Client;
 use super::error::CliError;
 use super::report::{Report, confirm, table};
 use clap::Subcommand;
+use troupe_admin::api;
 use troupe_admin::model::{
     FinalizeUpgradeRequest, GetUpgradeStatusResponse, UpgradeNode, UpgradeState,
 };
@@ -21,7 +22,7 @@ pub(super) enum UpgradeCommand {
 }
 
 pub(super) async fn run(client: &Client, command: UpgradeCommand) -> Result<Report, CliError> {
-    let status: GetUpgradeStatusResponse = client.get("GetUpgradeStatus", &[]).await?;
+    let status = client.get(api::GetUpgradeStatus, &[]).await?;
     let UpgradeCommand::Finalize { yes } = command else {
         return Ok(show(&status));
     };
@@ -32,7 +33,7 @@ pub(super) async fn run(client: &Client, command: UpgradeCommand) -> Result<Repo
     let request = FinalizeUpgradeRequest {
         format_version: status.target_format_version,
     };
-    let status: GetUpgradeStatusResponse = client.post("FinalizeUpgrade", &[], &request).await?;
+    let status = client.post(api::FinalizeUpgrade, &[], &request).await?;
     Ok(show(&status)
         .failing((status.state == UpgradeState::Finalizing).then_some(CliError::StillFinalizing)))
 }

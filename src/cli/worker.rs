@@ -3,10 +3,10 @@ use super::each_node::{failure, nodes, short};
 use super::error::CliError;
 use super::report::{Report, fields, or_dash, table};
 use clap::{Args, Subcommand};
-use std::collections::BTreeMap;
+use troupe_admin::api;
 use troupe_admin::model::{
     LocalGetWorkerInfoRequest, LocalGetWorkerVariableRequest, LocalListWorkersRequest,
-    MultiResponse, WorkerInfoResp, WorkerStateResp, WorkerVariable,
+    WorkerInfoResp, WorkerStateResp, WorkerVariable,
 };
 use troupe_config::{Bytes, duration};
 
@@ -61,8 +61,8 @@ pub(super) async fn run(client: &Client, command: WorkerCommand) -> Result<Repor
             variable,
         } => {
             let body = LocalGetWorkerVariableRequest { variable };
-            let answers: MultiResponse<BTreeMap<String, String>> = client
-                .post("GetWorkerVariable", &[nodes(all_nodes)], &body)
+            let answers = client
+                .post(api::GetWorkerVariable, &[nodes(all_nodes)], &body)
                 .await?;
             let rows = answers.success.iter().flat_map(|(node, variables)| {
                 variables
@@ -78,8 +78,8 @@ pub(super) async fn run(client: &Client, command: WorkerCommand) -> Result<Repor
             value,
         } => {
             let body = WorkerVariable { variable, value };
-            let answers: MultiResponse<WorkerVariable> = client
-                .post("SetWorkerVariable", &[nodes(all_nodes)], &body)
+            let answers = client
+                .post(api::SetWorkerVariable, &[nodes(all_nodes)], &body)
                 .await?;
             let rows = answers.success.iter();
             let rows = rows.map(|(node, set)| {
@@ -100,8 +100,8 @@ async fn list(client: &Client, args: &ListArgs) -> Result<Report, CliError> {
         busy_only: args.busy,
         error_only: args.errors,
     };
-    let answers: MultiResponse<Vec<WorkerInfoResp>> = client
-        .post("ListWorkers", &[nodes(args.all_nodes)], &wanted)
+    let answers = client
+        .post(api::ListWorkers, &[nodes(args.all_nodes)], &wanted)
         .await?;
 
     let mut head = vec![
@@ -160,8 +160,9 @@ fn state(state: WorkerStateResp) -> String {
 
 async fn info(client: &Client, id: u64) -> Result<Report, CliError> {
     let body = LocalGetWorkerInfoRequest { id };
-    let answers: MultiResponse<WorkerInfoResp> =
-        client.post("GetWorkerInfo", &[nodes(false)], &body).await?;
+    let answers = client
+        .post(api::GetWorkerInfo, &[nodes(false)], &body)
+        .await?;
 
     let mut text = String::new();
     for worker in answers.success.values() {

@@ -5,8 +5,8 @@ use super::session::Notice;
 use super::stored_text::{cell, line, plain};
 use super::visit::Visit;
 use super::widgets::{alert, copyable, post_form, short_id};
-use crate::CallFailure;
-use crate::endpoint::READ_ITEMS;
+use crate::endpoint::{READ_ITEMS, ScopeEntry};
+use crate::{CallFailure, api};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::http::header::CACHE_CONTROL;
@@ -41,23 +41,23 @@ static ASSETS_VERSION: LazyLock<String> = LazyLock::new(|| {
 
 /// The entries of the sidebar. Each has a title, a path, the scope entry that is required to see
 /// it, and the SVG path of its icon.
-const SECTIONS: [(&str, &str, &str, &str); 6] = [
+const SECTIONS: [(&str, &str, ScopeEntry, &str); 6] = [
     (
         "Overview",
         "",
-        "GetCurrentAdminTokenInfo",
+        ScopeEntry(api::GetCurrentAdminTokenInfo.name),
         "M4 4h6v8H4zM14 4h6v4h-6zM14 12h6v8h-6zM4 16h6v4H4z",
     ),
     (
         "Layout",
         "/layout",
-        "GetClusterLayout",
+        ScopeEntry(api::GetClusterLayout.name),
         "M9 3h6v5H9zM3 16h6v5H3zM15 16h6v5h-6zM12 8v4M6 16v-4h12v4",
     ),
     (
         "Buckets",
         "/buckets",
-        "ListBuckets",
+        ScopeEntry(api::ListBuckets.name),
         "M4 6c0-4 16-4 16 0S4 10 4 6l2 13c1 3 11 3 12 0l2-13",
     ),
     (
@@ -69,13 +69,13 @@ const SECTIONS: [(&str, &str, &str, &str); 6] = [
     (
         "Keys",
         "/keys",
-        "ListKeys",
+        ScopeEntry(api::ListKeys.name),
         "M12 16a4.5 4.5 0 1 1-9 0 4.5 4.5 0 0 1 9 0zM11 13l9-9M16 8l3 3",
     ),
     (
         "Activity",
         "/activity",
-        "ListRecentRequests",
+        ScopeEntry(api::ListRecentRequests.name),
         "M3 12h4l3-8 4 16 3-8h4",
     ),
 ];

@@ -3,8 +3,8 @@
 use super::fields::{Fields, failure};
 use super::items::ConsoleItems;
 use super::session::{Console, Notice};
-use crate::model::GetAdminTokenInfoResponse;
-use crate::{CallFailure, InProcessClient, Login, audit};
+use crate::endpoint::ScopeEntry;
+use crate::{CallFailure, InProcessClient, Login, api, audit};
 use actix_web::HttpRequest;
 use actix_web::http::{Method, StatusCode};
 use std::cell::OnceCell;
@@ -72,10 +72,8 @@ impl<'r> Visit<'r> {
             return Ok(None);
         };
 
-        let api = InProcessClient::new(&console.admin, login, request)?;
-        let answer = api
-            .get::<GetAdminTokenInfoResponse>("GetCurrentAdminTokenInfo", &[])
-            .await;
+        let client = InProcessClient::new(&console.admin, login, request)?;
+        let answer = client.get(api::GetCurrentAdminTokenInfo, &[]).await;
         let token = match answer {
             // End the session only if its token was deleted or has expired. An isolated node cannot
             // tell, so it returns a different error and keeps the session.
@@ -95,7 +93,7 @@ impl<'r> Visit<'r> {
         Ok(Some(Visit {
             console,
             request,
-            api,
+            api: client,
             query,
             login_name,
             form_token,
@@ -106,7 +104,7 @@ impl<'r> Visit<'r> {
 
     /// Returns access to the items of all buckets, or fails if the session's token lacks `scope`.
     /// In both cases, the request is recorded in the audit log.
-    pub(super) fn items(&self, scope: &'static str) -> Result<&ConsoleItems, CallFailure> {
+    pub(super) fn items(&self, scope: ScopeEntry) -> Result<&ConsoleItems, CallFailure> {
         self.items_for(scope, &self.query)
     }
 
@@ -114,10 +112,10 @@ impl<'r> Visit<'r> {
     /// sort key, the audit line takes it from `form`.
     pub(super) fn items_for(
         &self,
-        scope: &'static str,
+        scope: ScopeEntry,
         form: &Fields,
     ) -> Result<&ConsoleItems, CallFailure> {
-        self.audit.get_or_init(|| self.begin_audit(scope, form));
+        self.audit.get_or_init(|| self.begin_audit(scope.0, form));
         self.api.require(scope).map(|()| &self.console.items)
     }
 
@@ -148,9 +146,9 @@ impl<'r> Visit<'r> {
         }
     }
 
-    /// Returns whether the session's admin token has `name` in its scope.
-    pub(super) fn may(&self, name: &str) -> bool {
-        self.api.allows(name)
+    /// Returns whether the session's admin token has `entry` in its scope.
+    pub(super) fn may(&self, entry: impl Into<ScopeEntry>) -> bool {
+        self.api.allows(entry)
     }
 
     pub(super) fn check_form_token(&self, form: &Fields) -> Result<(), CallFailure> {

@@ -1,12 +1,12 @@
 //! The endpoints that `troupe backup` uses. Their binary bodies are an internal protocol, which
 //! requires the command and the node to have the same version.
 
-use crate::Admin;
 use crate::audit::APPLIED;
-use crate::call::{AdminCall, json};
-use crate::endpoint::{BINARY_MEDIA_TYPE, Endpoint, SuccessResponse};
+use crate::call::AdminCall;
+use crate::endpoint::{BINARY_MEDIA_TYPE, Endpoint};
 use crate::error::AdminResult;
 use crate::limits::BACKUP_RECORD_TIMEOUT;
+use crate::{Admin, api};
 use actix_web::HttpResponse;
 use tokio::time::timeout;
 use troupe_backup::limits::REQUEST_BYTES_MAX;
@@ -14,31 +14,18 @@ use troupe_backup::{BackupError, BackupRequest};
 use troupe_base::ids::NodeId;
 use troupe_control::Command;
 
-const RESTORE: &str = "RestoreBackup";
+const RESTORE: &str = api::RestoreBackup.name;
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
-    let endpoint = |name, summary| Endpoint {
+    let endpoint = |call| Endpoint {
         body_bytes_max: REQUEST_BYTES_MAX,
-        ..Endpoint::post::<()>(name, serve, summary)
-            .extension()
-            .responds(SuccessResponse::Binary)
+        ..Endpoint::binary(call, serve).extension()
     };
 
     vec![
-        endpoint(
-            "CreateBackup",
-            "For `troupe backup create`: reads all items and all secret keys",
-        ),
-        endpoint(
-            RESTORE,
-            "For `troupe backup restore`: also writes items, and creates buckets, keys and permissions",
-        ),
-        Endpoint::post::<()>(
-            "RetireBackup",
-            retire,
-            "Confirm that the cluster is meant to run without its continuous backup",
-        )
-        .extension(),
+        endpoint(api::CreateBackup),
+        endpoint(api::RestoreBackup),
+        Endpoint::new(api::RetireBackup, retire).extension(),
     ]
 }
 
@@ -62,7 +49,7 @@ async fn serve(admin: &Admin, call: &AdminCall) -> AdminResult {
         .body(answer))
 }
 
-async fn retire(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn retire(admin: &Admin, call: &AdminCall) -> AdminResult<()> {
     let mut changes = admin.control.changes();
     let unconfigured = changes.wait_for(|()| running_backup_node(admin).is_none());
     let _ = timeout(BACKUP_RECORD_TIMEOUT, unconfigured).await;
@@ -78,7 +65,7 @@ async fn retire(admin: &Admin, call: &AdminCall) -> AdminResult {
     }
 
     call.change(admin, Command::RetireBackup).await?;
-    json(&())
+    Ok(())
 }
 
 fn running_backup_node(admin: &Admin) -> Option<NodeId> {

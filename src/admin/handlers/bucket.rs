@@ -1,5 +1,5 @@
 use crate::bucket_deletion::finish_deletion;
-use crate::call::{AdminCall, json};
+use crate::call::AdminCall;
 use crate::dates::rfc3339;
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
@@ -8,7 +8,7 @@ use crate::model::{
     BucketAliasRequest, BucketLocalAlias, CreateBucketRequest, DeletedBucketResp, GetBucketInfoKey,
     GetBucketInfoResponse, ListBucketsResponseItem, UpdateBucketRequestBody,
 };
-use crate::{Admin, BucketUsage, search};
+use crate::{Admin, BucketUsage, api, search};
 use futures_util::future::join;
 use futures_util::{StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,72 +21,39 @@ use troupe_control::{
 use troupe_quorum::ReadError;
 use troupe_quorum::message::transaction::IdempotencyPool;
 
-const ADD_ALIAS: &str = "AddBucketAlias";
-
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![
-        Endpoint::get::<Vec<ListBucketsResponseItem>>("ListBuckets", list, "All buckets")
+        Endpoint::new(api::ListBuckets, list)
             .accepts("totals", "`true` to include the usage of each bucket")
             .paged(),
-        Endpoint::get::<Vec<GetBucketInfoResponse>>(
-            "ListBucketsInfo",
-            list_info,
-            "All buckets, their usage and their access keys",
-        )
-        .paged(),
-        Endpoint::get::<GetBucketInfoResponse>(
-            "GetBucketInfo",
-            get,
-            "A bucket, its usage and its access keys",
-        )
-        .accepts("id", "The full id; an alternative to `search`")
-        .accepts(
-            "globalAlias",
-            "An exact global alias; an alternative to `id` and `search`",
-        )
-        .accepts(
-            "search",
-            "A name or an id prefix; an alternative to `id` and `globalAlias`",
-        ),
-        Endpoint::post::<GetBucketInfoResponse>("CreateBucket", create, "Create a bucket")
-            .may_take::<CreateBucketRequest>(),
-        Endpoint::post::<GetBucketInfoResponse>("UpdateBucket", update, "Change a bucket")
+        Endpoint::new(api::ListBucketsInfo, list_info).paged(),
+        Endpoint::new(api::GetBucketInfo, get)
+            .accepts("id", "The full id; an alternative to `search`")
+            .accepts(
+                "globalAlias",
+                "An exact global alias; an alternative to `id` and `search`",
+            )
+            .accepts(
+                "search",
+                "A name or an id prefix; an alternative to `id` and `globalAlias`",
+            ),
+        Endpoint::new(api::CreateBucket, create).optional_body(),
+        Endpoint::new(api::UpdateBucket, update).by_id(),
+        Endpoint::new(api::DeleteBucket, delete).by_id(),
+        Endpoint::new(api::ListDeletedBuckets, list_deleted).extension(),
+        Endpoint::new(api::UndeleteBucket, undelete)
+            .extension()
             .by_id()
-            .takes::<UpdateBucketRequestBody>(),
-        Endpoint::post::<()>("DeleteBucket", delete, "Delete an empty bucket").by_id(),
-        Endpoint::get::<Vec<DeletedBucketResp>>(
-            "ListDeletedBuckets",
-            list_deleted,
-            "The buckets that were deleted within the last day",
-        )
-        .extension(),
-        Endpoint::post::<GetBucketInfoResponse>(
-            "UndeleteBucket",
-            undelete,
-            "Restore a deleted bucket, with its names and permissions",
-        )
-        .extension()
-        .by_id()
-        .accepts(
-            "globalAlias",
-            "A new name, if another bucket has taken an old one",
-        ),
-        Endpoint::post::<GetBucketInfoResponse>(
-            ADD_ALIAS,
-            change_alias,
-            "Add an alias to a bucket",
-        )
-        .takes::<BucketAliasRequest>(),
-        Endpoint::post::<GetBucketInfoResponse>(
-            "RemoveBucketAlias",
-            change_alias,
-            "Remove an alias from a bucket",
-        )
-        .takes::<BucketAliasRequest>(),
+            .accepts(
+                "globalAlias",
+                "A new name, if another bucket has taken an old one",
+            ),
+        Endpoint::new(api::AddBucketAlias, change_alias),
+        Endpoint::new(api::RemoveBucketAlias, change_alias),
     ]
 }
 
-async fn list(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn list(admin: &Admin, call: &AdminCall) -> AdminResult<Vec<ListBucketsResponseItem>> {
     let mut totals = BTreeMap::new();
     if call.flag("totals")? {
         let buckets = page(&admin.control.snapshot(), call)?
@@ -110,15 +77,13 @@ async fn list(admin: &Admin, call: &AdminCall) -> AdminResult {
             .collect(),
         totals: totals.get(&bucket.id).copied(),
     };
-    json(
-        &page(&admin.control.snapshot(), call)?
-            .into_iter()
-            .map(item)
-            .collect::<Vec<_>>(),
-    )
+    Ok(page(&admin.control.snapshot(), call)?
+        .into_iter()
+        .map(item)
+        .collect())
 }
 
-async fn list_info(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn list_info(admin: &Admin, call: &AdminCall) -> AdminResult<Vec<GetBucketInfoResponse>> {
     let ids = page(&admin.control.snapshot(), call)?
         .iter()
         .map(|bucket| bucket.id)
@@ -152,7 +117,7 @@ async fn list_info(admin: &Admin, call: &AdminCall) -> AdminResult {
         ))
     };
     let items: Option<Vec<_>> = page(&snapshot, call)?.into_iter().map(item).collect();
-    json(&items.ok_or(ReadError::Unavailable)?)
+    items.ok_or(ReadError::Unavailable.into())
 }
 
 fn page<'s>(
@@ -162,7 +127,7 @@ fn page<'s>(
     call.page(snapshot.buckets(), |bucket| bucket.id.to_string())
 }
 
-async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn get(admin: &Admin, call: &AdminCall) -> AdminResult<GetBucketInfoResponse> {
     let snapshot = admin.control.snapshot();
     let asked = (
         call.parameter("id"),
@@ -188,8 +153,11 @@ async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
     info(admin, id).await
 }
 
-async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let asked: CreateBucketRequest = call.body_or_default()?;
+async fn create(
+    admin: &Admin,
+    call: &AdminCall<CreateBucketRequest>,
+) -> AdminResult<GetBucketInfoResponse> {
+    let asked = call.body_or_default()?;
     let id = BucketId(rand::random());
     call.audit.note("id", id.to_string());
     let global_alias = asked.global_alias.map(|alias| alias.parse()).transpose()?;
@@ -219,9 +187,12 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
 
 /// Handles `UpdateBucket`. Sets the CORS rules before the quotas, because only the rules can be
 /// invalid, so an invalid request changes nothing.
-async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn update(
+    admin: &Admin,
+    call: &AdminCall<UpdateBucketRequestBody>,
+) -> AdminResult<GetBucketInfoResponse> {
     let id = by_id(admin, call)?;
-    let asked: UpdateBucketRequestBody = call.body()?;
+    let asked = call.body()?;
 
     let refuse = |reason| {
         Err(AdminError::NotOffered {
@@ -262,7 +233,7 @@ async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
 
 /// Handles `DeleteBucket`: closes the bucket to writes, and then deletes it if it is empty or
 /// reopens it otherwise. A write that commits after the bucket was closed is not acknowledged.
-async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult<()> {
     let id = by_id(admin, call)?;
     // The node must know the time, because the one-day period for undeleting the bucket starts now.
     cluster_time().latest?;
@@ -272,10 +243,10 @@ async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
     if !finish_deletion(&admin.control, admin.data.as_ref(), id).await? {
         return Err(AdminError::BucketNotEmpty(id));
     }
-    json(&())
+    Ok(())
 }
 
-async fn list_deleted(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn list_deleted(admin: &Admin, call: &AdminCall) -> AdminResult<Vec<DeletedBucketResp>> {
     let snapshot = admin.control.snapshot();
     let mut buckets: Vec<_> = snapshot.access.deleted_buckets.values().collect();
     buckets.sort_by_key(|bucket| bucket.deleted_ms);
@@ -287,10 +258,10 @@ async fn list_deleted(admin: &Admin, call: &AdminCall) -> AdminResult {
             deleted: rfc3339(bucket.deleted_ms),
             global_aliases: bucket.names.global.iter().map(Alias::to_string).collect(),
         });
-    json(&buckets.collect::<Vec<_>>())
+    Ok(buckets.collect())
 }
 
-async fn undelete(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn undelete(admin: &Admin, call: &AdminCall) -> AdminResult<GetBucketInfoResponse> {
     let id = call.needed("id")?;
     let id = id
         .parse()
@@ -301,8 +272,11 @@ async fn undelete(admin: &Admin, call: &AdminCall) -> AdminResult {
     info(admin, id).await
 }
 
-async fn change_alias(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let asked: BucketAliasRequest = call.body()?;
+async fn change_alias(
+    admin: &Admin,
+    call: &AdminCall<BucketAliasRequest>,
+) -> AdminResult<GetBucketInfoResponse> {
+    let asked = call.body()?;
     let id = existing(&admin.control.snapshot(), &asked.bucket_id)?.id;
     let (key, alias) = match (asked.global_alias, asked.local_alias, asked.access_key_id) {
         (Some(alias), None, None) => (None, alias.parse()?),
@@ -313,18 +287,18 @@ async fn change_alias(admin: &Admin, call: &AdminCall) -> AdminResult {
             ));
         }
     };
-    let command = match (call.endpoint, key) {
-        (ADD_ALIAS, None) => Command::AddGlobalAlias { id, alias },
-        (ADD_ALIAS, Some(key)) => Command::AddLocalAlias { id, key, alias },
-        (_, None) => Command::RemoveGlobalAlias { id, alias },
-        (_, Some(key)) => Command::RemoveLocalAlias { id, key, alias },
+    let command = match (call.endpoint == api::AddBucketAlias.name, key) {
+        (true, None) => Command::AddGlobalAlias { id, alias },
+        (true, Some(key)) => Command::AddLocalAlias { id, key, alias },
+        (false, None) => Command::RemoveGlobalAlias { id, alias },
+        (false, Some(key)) => Command::RemoveLocalAlias { id, key, alias },
     };
     call.change(admin, command).await?;
     info(admin, id).await
 }
 
 /// Returns the id in the query parameter `id`, or fails if no such bucket exists.
-pub(super) fn by_id(admin: &Admin, call: &AdminCall) -> Result<BucketId, AdminError> {
+pub(super) fn by_id<R>(admin: &Admin, call: &AdminCall<R>) -> Result<BucketId, AdminError> {
     Ok(existing(&admin.control.snapshot(), call.needed("id")?)?.id)
 }
 
@@ -339,7 +313,7 @@ pub(super) fn existing<'s>(
 
 /// Queries a bucket's usage and returns the `GetBucketInfo` response. Calls that change a bucket
 /// return the same response.
-pub(super) async fn info(admin: &Admin, id: BucketId) -> AdminResult {
+pub(super) async fn info(admin: &Admin, id: BucketId) -> AdminResult<GetBucketInfoResponse> {
     let (usage, idempotency_bytes) = join(
         admin.data.usage(id),
         admin.data.idempotency_bytes(IdempotencyPool::Bucket(id)),
@@ -353,12 +327,12 @@ fn info_with(
     id: BucketId,
     usage: BucketUsage,
     idempotency_bytes: u64,
-) -> AdminResult {
+) -> AdminResult<GetBucketInfoResponse> {
     let snapshot = admin.control.snapshot();
     let bucket = snapshot
         .bucket(id)
         .ok_or_else(|| AdminError::NoBucketFound(id.to_string()))?;
-    json(&describe(&snapshot, bucket, usage, idempotency_bytes))
+    Ok(describe(&snapshot, bucket, usage, idempotency_bytes))
 }
 
 fn describe(

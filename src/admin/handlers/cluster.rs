@@ -1,10 +1,9 @@
 use super::layout::assigned;
 use super::layout_statistics::shard_bytes;
 use crate::audit::FAILED_NODES;
-use crate::call::{AdminCall, json};
+use crate::call::AdminCall;
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
-use crate::health;
 use crate::model::{
     AlarmResp, ConnectNodeResponse, FinalizeUpgradeRequest, FreeSpaceResp,
     GetClusterHealthResponse, GetClusterStatisticsResponse, GetClusterStatusResponse,
@@ -14,6 +13,7 @@ use crate::{
     Admin, BucketUsage, LocalAnswer, LocalCall, PeerInfo, PeerLiveness, alarms, hostname, local,
     upgrade,
 };
+use crate::{api, health};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,44 +38,16 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![
-        Endpoint::get::<GetClusterStatusResponse>(
-            "GetClusterStatus",
-            status,
-            "The nodes, their roles and their disks",
-        ),
-        Endpoint::get::<GetClusterHealthResponse>(
-            "GetClusterHealth",
-            health,
-            "How many nodes are up and how many shards are available",
-        ),
-        Endpoint::get::<GetClusterStatisticsResponse>(
-            "GetClusterStatistics",
-            statistics,
-            "Statistics of the whole cluster",
-        ),
-        Endpoint::post::<Vec<ConnectNodeResponse>>(
-            "ConnectClusterNodes",
-            connect,
-            "Connect to other nodes: `<node id>@<host>:<port>`",
-        )
-        .takes::<Vec<String>>(),
-        Endpoint::get::<GetUpgradeStatusResponse>(
-            "GetUpgradeStatus",
-            upgrade_status,
-            "The format version of the cluster, and the versions that its nodes support",
-        )
-        .extension(),
-        Endpoint::post::<GetUpgradeStatusResponse>(
-            "FinalizeUpgrade",
-            finalize,
-            "Raise the format version; nodes cannot be downgraded afterwards",
-        )
-        .takes::<FinalizeUpgradeRequest>()
-        .extension(),
+        Endpoint::new(api::GetClusterStatus, status),
+        Endpoint::new(api::GetClusterHealth, health),
+        Endpoint::new(api::GetClusterStatistics, statistics),
+        Endpoint::new(api::ConnectClusterNodes, connect),
+        Endpoint::new(api::GetUpgradeStatus, upgrade_status).extension(),
+        Endpoint::new(api::FinalizeUpgrade, finalize).extension(),
     ]
 }
 
-async fn status(admin: &Admin, _: &AdminCall) -> AdminResult {
+async fn status(admin: &Admin, _: &AdminCall) -> AdminResult<GetClusterStatusResponse> {
     let (space, memory) = tokio::join!(
         ask_all(admin, &LocalCall::GetFreeSpace),
         ask_all(admin, &LocalCall::GetMemory)
@@ -95,7 +67,7 @@ async fn status(admin: &Admin, _: &AdminCall) -> AdminResult {
     let nodes: BTreeSet<NodeId> = nodes.collect();
 
     let version = snapshot.layout.version();
-    json(&GetClusterStatusResponse {
+    Ok(GetClusterStatusResponse {
         layout_version: version.number,
         alarms: alarms.iter().map(AlarmResp::from).collect(),
         nodes: nodes
@@ -163,8 +135,11 @@ fn node_resp(
 }
 
 /// Connects to nodes, each given in the format that `troupe node id` prints.
-async fn connect(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let peers: Vec<String> = call.body()?;
+async fn connect(
+    admin: &Admin,
+    call: &AdminCall<Vec<String>>,
+) -> AdminResult<Vec<ConnectNodeResponse>> {
+    let peers = call.body()?;
     if peers.len() > CONNECTS_MAX {
         return Err(AdminError::Body(format!(
             "it names more than {CONNECTS_MAX} nodes"
@@ -191,7 +166,7 @@ async fn connect(admin: &Admin, call: &AdminCall) -> AdminResult {
     if !failed.is_empty() {
         call.audit.note(FAILED_NODES, failed);
     }
-    json(&results)
+    Ok(results)
 }
 
 /// Executes `call` on this node and on all peers that are up, and returns the responses by node.
@@ -226,7 +201,7 @@ async fn ask_all<T: DeserializeOwned>(admin: &Admin, call: &LocalCall) -> BTreeM
 
 /// Handles `GetClusterStatistics`: returns statistics of the whole cluster, both as text and as
 /// numeric fields.
-async fn statistics(admin: &Admin, _: &AdminCall) -> AdminResult {
+async fn statistics(admin: &Admin, _: &AdminCall) -> AdminResult<GetClusterStatisticsResponse> {
     let (health, space, usage) = tokio::join!(
         health::of(admin),
         ask_all::<FreeSpaceResp>(admin, &LocalCall::GetFreeSpace),
@@ -276,7 +251,7 @@ async fn statistics(admin: &Admin, _: &AdminCall) -> AdminResult {
         .map(|(name, value)| format!("{name:<32} {value}\n"))
         .collect();
 
-    json(&GetClusterStatisticsResponse {
+    Ok(GetClusterStatisticsResponse {
         freeform,
         bucket_count: Some(snapshot.buckets().len() as u64),
         total_object_count: usage
@@ -313,16 +288,19 @@ async fn usage_of_all(admin: &Admin) -> Option<BTreeMap<BucketId, BucketUsage>> 
     (usage.len() == count).then_some(usage)
 }
 
-async fn health(admin: &Admin, _: &AdminCall) -> AdminResult {
-    json(&health::of(admin).await)
+async fn health(admin: &Admin, _: &AdminCall) -> AdminResult<GetClusterHealthResponse> {
+    Ok(health::of(admin).await)
 }
 
-async fn upgrade_status(admin: &Admin, _: &AdminCall) -> AdminResult {
-    json(&upgrade::status(admin))
+async fn upgrade_status(admin: &Admin, _: &AdminCall) -> AdminResult<GetUpgradeStatusResponse> {
+    Ok(upgrade::status(admin))
 }
 
-async fn finalize(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let version = FormatVersion(call.body::<FinalizeUpgradeRequest>()?.format_version);
+async fn finalize(
+    admin: &Admin,
+    call: &AdminCall<FinalizeUpgradeRequest>,
+) -> AdminResult<GetUpgradeStatusResponse> {
+    let version = FormatVersion(call.body()?.format_version);
     let active = admin.control.snapshot().format.active;
 
     // Check the version before the nodes. Otherwise a mistyped version would be reported as nodes
@@ -335,7 +313,7 @@ async fn finalize(admin: &Admin, call: &AdminCall) -> AdminResult {
         .into());
     }
     if version == active {
-        return json(&upgrade::status(admin));
+        return Ok(upgrade::status(admin));
     }
 
     check_nodes(admin, version)?;
@@ -346,7 +324,7 @@ async fn finalize(admin: &Admin, call: &AdminCall) -> AdminResult {
     let activated = changes.wait_for(|()| admin.control.snapshot().format.active >= version);
     // If a node delays the upgrade beyond this timeout, the response has the state `finalizing`.
     let _ = timeout(Duration::from_secs(CONTROL_CONFIRM_S), activated).await;
-    json(&upgrade::status(admin))
+    Ok(upgrade::status(admin))
 }
 
 /// Fails unless every node with a role is up and supports the format `version`.

@@ -3,19 +3,17 @@
 
 use crate::access::Login;
 use crate::call::AdminCall;
-use crate::endpoint::{BINARY_MEDIA_TYPE, Endpoint, SuccessResponse};
+use crate::endpoint::{BINARY_MEDIA_TYPE, Endpoint};
 use crate::error::{AdminError, AdminResult};
-use crate::{Admin, audit};
+use crate::{Admin, api, audit};
 use actix_web::HttpResponse;
+use troupe_garage::GarageError;
 use troupe_garage::limits::BODY_BYTES_MAX;
-use troupe_garage::{GarageError, SYNC_CALL};
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
-    let summary = "For `troupe garage`: creates keys and buckets, and can grant any permission";
-    let endpoint = Endpoint::post::<()>(SYNC_CALL, serve, summary).extension();
     vec![Endpoint {
         body_bytes_max: BODY_BYTES_MAX,
-        ..endpoint.responds(SuccessResponse::Binary)
+        ..Endpoint::binary(api::SyncWithGarage, serve).extension()
     }]
 }
 

@@ -1,6 +1,6 @@
 //! Calls that are specific to K2V.
 
-use crate::call::{AdminCall, json};
+use crate::call::AdminCall;
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
 use crate::limits::PARTITIONS_SCANNED_MAX;
@@ -8,53 +8,36 @@ use crate::model::{
     GetShardMapResponse, ListConflictsResponse, ListLargestPartitionsResponse, ShardMapReplicas,
     ShardMapVersion,
 };
-use crate::{Admin, BucketUsage};
+use crate::{Admin, BucketUsage, api};
 use std::collections::BTreeMap;
 use troupe_base::ids::ShardIndex;
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![
-        Endpoint::get::<BucketUsage>(
-            "GetBucketTotals",
-            bucket_totals,
-            "The usage of a bucket: partitions, items, conflicts, values, bytes",
-        )
-        .extension()
-        .by_id(),
-        Endpoint::get::<ListConflictsResponse>(
-            "ListConflicts",
-            conflicts,
-            "The partitions of a bucket with concurrent values",
-        )
-        .extension()
-        .by_id()
-        .accepts("after", "A partition key: the list starts after it"),
-        Endpoint::get::<ListLargestPartitionsResponse>(
-            "ListLargestPartitions",
-            largest_partitions,
-            "The largest partitions of a bucket",
-        )
-        .extension()
-        .by_id()
-        .accepts(
-            "scan",
-            "The maximum number of partitions to scan, from 1 to 1,000,000 (the default)",
-        ),
-        Endpoint::get::<GetShardMapResponse>(
-            "GetShardMap",
-            shard_map,
-            "Which nodes store which shards",
-        )
-        .extension(),
+        Endpoint::new(api::GetBucketTotals, bucket_totals)
+            .extension()
+            .by_id(),
+        Endpoint::new(api::ListConflicts, conflicts)
+            .extension()
+            .by_id()
+            .accepts("after", "A partition key: the list starts after it"),
+        Endpoint::new(api::ListLargestPartitions, largest_partitions)
+            .extension()
+            .by_id()
+            .accepts(
+                "scan",
+                "The maximum number of partitions to scan, from 1 to 1,000,000 (the default)",
+            ),
+        Endpoint::new(api::GetShardMap, shard_map).extension(),
     ]
 }
 
-async fn bucket_totals(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn bucket_totals(admin: &Admin, call: &AdminCall) -> AdminResult<BucketUsage> {
     let bucket = super::bucket::by_id(admin, call)?;
-    json(&admin.data.usage(bucket).await?)
+    Ok(admin.data.usage(bucket).await?)
 }
 
-async fn conflicts(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn conflicts(admin: &Admin, call: &AdminCall) -> AdminResult<ListConflictsResponse> {
     let bucket = super::bucket::by_id(admin, call)?;
     let after = call.parameter("after").map(str::to_owned);
     let partitions = admin.data.conflicts(bucket, after).await?;
@@ -62,10 +45,13 @@ async fn conflicts(admin: &Admin, call: &AdminCall) -> AdminResult {
     let next = partitions
         .last()
         .map(|partition| partition.partition_key.clone());
-    json(&ListConflictsResponse { partitions, next })
+    Ok(ListConflictsResponse { partitions, next })
 }
 
-async fn largest_partitions(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn largest_partitions(
+    admin: &Admin,
+    call: &AdminCall,
+) -> AdminResult<ListLargestPartitionsResponse> {
     let bucket = super::bucket::by_id(admin, call)?;
     let scan = call
         .parameter("scan")
@@ -75,10 +61,10 @@ async fn largest_partitions(admin: &Admin, call: &AdminCall) -> AdminResult {
         field: "scan",
         expected: "a number from 1 to 1000000",
     })?;
-    json(&admin.data.largest_partitions(bucket, scan).await?)
+    Ok(admin.data.largest_partitions(bucket, scan).await?)
 }
 
-async fn shard_map(admin: &Admin, _: &AdminCall) -> AdminResult {
+async fn shard_map(admin: &Admin, _: &AdminCall) -> AdminResult<GetShardMapResponse> {
     let snapshot = admin.control.snapshot();
     let mut by_version: BTreeMap<u64, BTreeMap<Vec<String>, Vec<usize>>> = BTreeMap::new();
     for shard in ShardIndex::all() {
@@ -102,7 +88,7 @@ async fn shard_map(admin: &Admin, _: &AdminCall) -> AdminResult {
             replicas: replicas.collect(),
         }
     };
-    json(&GetShardMapResponse {
+    Ok(GetShardMapResponse {
         versions: by_version.into_iter().map(version).collect(),
     })
 }

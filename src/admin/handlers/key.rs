@@ -1,5 +1,5 @@
 use super::bucket;
-use crate::call::{AdminCall, json};
+use crate::call::AdminCall;
 use crate::dates::{expiration, rfc3339};
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
@@ -9,7 +9,7 @@ use crate::model::{
     KeyInfoBucketResponse, KeyPerm, ListKeysResponseItem, RevokeCredentialsRequest,
     UpdateKeyRequestBody,
 };
-use crate::{Admin, audit, search};
+use crate::{Admin, api, audit, search};
 use futures_util::future::join;
 use std::collections::BTreeSet;
 use tokio::time::timeout;
@@ -29,55 +29,22 @@ const NAME_IMPORTED: &str = "Imported key";
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![
-        Endpoint::get::<Vec<ListKeysResponseItem>>("ListKeys", list, "All access keys").paged(),
-        Endpoint::get::<Vec<GetKeyInfoResponse>>(
-            "ListKeysInfo",
-            list_info,
-            "All access keys and the buckets that they may use, without secrets",
-        )
-        .paged(),
-        Endpoint::get::<GetKeyInfoResponse>(
-            "GetKeyInfo",
-            get,
-            "An access key and the buckets that it may use",
-        )
-        .by_id_or_search()
-        .reveals_with("showSecretKey", "`true` to include the secret key"),
-        Endpoint::post::<GetKeyInfoResponse>("CreateKey", create, "Create an access key")
-            .may_take::<UpdateKeyRequestBody>(),
-        Endpoint::post::<GetKeyInfoResponse>(
-            "ImportKey",
-            import,
-            "Import an access key from another server",
-        )
-        .takes::<ImportKeyRequest>(),
-        Endpoint::post::<GetKeyInfoResponse>("UpdateKey", update, "Change an access key")
-            .by_id()
-            .takes::<UpdateKeyRequestBody>(),
-        Endpoint::post::<()>("DeleteKey", delete, "Delete an access key").by_id(),
-        Endpoint::post::<()>(
-            "RevokeCredentials",
-            revoke,
-            "Revoke the temporary credentials of one prefix or subject",
-        )
-        .takes::<RevokeCredentialsRequest>()
-        .extension(),
-        Endpoint::post::<GetBucketInfoResponse>(
-            "AllowBucketKey",
-            allow,
-            "Allow a key to use a bucket",
-        )
-        .takes::<BucketKeyPermChangeRequest>(),
-        Endpoint::post::<GetBucketInfoResponse>(
-            "DenyBucketKey",
-            deny,
-            "Revoke permissions of a key on a bucket",
-        )
-        .takes::<BucketKeyPermChangeRequest>(),
+        Endpoint::new(api::ListKeys, list).paged(),
+        Endpoint::new(api::ListKeysInfo, list_info).paged(),
+        Endpoint::new(api::GetKeyInfo, get)
+            .by_id_or_search()
+            .reveals_with("showSecretKey", "`true` to include the secret key"),
+        Endpoint::new(api::CreateKey, create).optional_body(),
+        Endpoint::new(api::ImportKey, import),
+        Endpoint::new(api::UpdateKey, update).by_id(),
+        Endpoint::new(api::DeleteKey, delete).by_id(),
+        Endpoint::new(api::RevokeCredentials, revoke).extension(),
+        Endpoint::new(api::AllowBucketKey, allow),
+        Endpoint::new(api::DenyBucketKey, deny),
     ]
 }
 
-async fn list(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn list(admin: &Admin, call: &AdminCall) -> AdminResult<Vec<ListKeysResponseItem>> {
     let item = |key: &AccessKey| ListKeysResponseItem {
         id: key.id.to_string(),
         name: key.name.to_string(),
@@ -85,23 +52,16 @@ async fn list(admin: &Admin, call: &AdminCall) -> AdminResult {
         expiration: key.expires_ms.map(rfc3339),
         expired: key.is_expired(call.now.0),
     };
-    json(
-        &page(&admin.control.snapshot(), call)?
-            .into_iter()
-            .map(item)
-            .collect::<Vec<_>>(),
-    )
+    Ok(page(&admin.control.snapshot(), call)?
+        .into_iter()
+        .map(item)
+        .collect())
 }
 
-async fn list_info(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn list_info(admin: &Admin, call: &AdminCall) -> AdminResult<Vec<GetKeyInfoResponse>> {
     let snapshot = admin.control.snapshot();
     let item = |key| info(&snapshot, key, call.now);
-    json(
-        &page(&snapshot, call)?
-            .into_iter()
-            .map(item)
-            .collect::<Vec<_>>(),
-    )
+    Ok(page(&snapshot, call)?.into_iter().map(item).collect())
 }
 
 fn page<'s>(
@@ -111,7 +71,7 @@ fn page<'s>(
     call.page(snapshot.keys(), |key| key.id.to_string())
 }
 
-async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn get(admin: &Admin, call: &AdminCall) -> AdminResult<GetKeyInfoResponse> {
     let shows_secret = call.flag("showSecretKey")?;
     let snapshot = admin.control.snapshot();
     let key = match (call.parameter("id"), call.parameter("search")) {
@@ -137,7 +97,7 @@ async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
     };
 
     let secret_access_key = shows_secret.then(|| key.secret.reveal().to_owned());
-    json(&GetKeyInfoResponse {
+    Ok(GetKeyInfoResponse {
         secret_access_key,
         stored_bytes,
         idempotency_bytes,
@@ -145,8 +105,11 @@ async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
     })
 }
 
-async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let asked: UpdateKeyRequestBody = call.body_or_default()?;
+async fn create(
+    admin: &Admin,
+    call: &AdminCall<UpdateKeyRequestBody>,
+) -> AdminResult<GetKeyInfoResponse> {
+    let asked = call.body_or_default()?;
     let id = KeyId::from_random(rand::random());
     call.audit.note("id", id.to_string());
     let secret = SecretKey::from_random(rand::random());
@@ -160,14 +123,17 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
         limits: Limits::default().with(asked.limits.unwrap_or_default().into()),
     };
     call.change(admin, command).await?;
-    json(&GetKeyInfoResponse {
+    Ok(GetKeyInfoResponse {
         secret_access_key,
         ..info_by_id(admin, id, call.now)?
     })
 }
 
-async fn import(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let asked: ImportKeyRequest = call.body()?;
+async fn import(
+    admin: &Admin,
+    call: &AdminCall<ImportKeyRequest>,
+) -> AdminResult<GetKeyInfoResponse> {
+    let asked = call.body()?;
     let id: KeyId = asked.access_key_id.parse()?;
     // Detect a swapped id and secret. Ids are public and logged, so a secret must never be stored
     // as an id.
@@ -192,12 +158,15 @@ async fn import(admin: &Admin, call: &AdminCall) -> AdminResult {
         limits: Limits::default(),
     };
     call.change(admin, command).await?;
-    json(&info_by_id(admin, id, call.now)?)
+    info_by_id(admin, id, call.now)
 }
 
-async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn update(
+    admin: &Admin,
+    call: &AdminCall<UpdateKeyRequestBody>,
+) -> AdminResult<GetKeyInfoResponse> {
     let id = existing(&admin.control.snapshot(), call.needed("id")?)?.id;
-    let asked: UpdateKeyRequestBody = call.body()?;
+    let asked = call.body()?;
     let may_create_buckets = match (names_creation(asked.allow), names_creation(asked.deny)) {
         (true, true) => return Err(AdminError::OneOf("`allow` and `deny`")),
         (true, false) => Some(true),
@@ -222,17 +191,17 @@ async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
         },
     )
     .await?;
-    json(&info_by_id(admin, id, call.now)?)
+    info_by_id(admin, id, call.now)
 }
 
-async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult<()> {
     let id = existing(&admin.control.snapshot(), call.needed("id")?)?.id;
     call.change(admin, Command::DeleteKey { id }).await?;
-    json(&())
+    Ok(())
 }
 
-async fn revoke(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let asked: RevokeCredentialsRequest = call.body()?;
+async fn revoke(admin: &Admin, call: &AdminCall<RevokeCredentialsRequest>) -> AdminResult<()> {
+    let asked = call.body()?;
     let invalid = |_| AdminError::Field {
         field: "prefix",
         expected: "the prefix of a policy, and not empty",
@@ -261,7 +230,7 @@ async fn revoke(admin: &Admin, call: &AdminCall) -> AdminResult {
 
     // Fail if the machine was paused during this call. The revocation could then be dated before
     // the pause, and would miss credentials that were issued during the pause.
-    let answer = json(&());
+    let answer = Ok(());
     pause_guard.check(&answer).map_err(|_| TimeUnknown)?;
     answer
 }
@@ -334,8 +303,11 @@ fn info(snapshot: &ControlSnapshot, key: &AccessKey, now: WallMs) -> GetKeyInfoR
     }
 }
 
-async fn allow(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let asked: BucketKeyPermChangeRequest = call.body()?;
+async fn allow(
+    admin: &Admin,
+    call: &AdminCall<BucketKeyPermChangeRequest>,
+) -> AdminResult<GetBucketInfoResponse> {
+    let asked = call.body()?;
     let (key, id, permissions) = read(admin, &asked)?;
     let within = |prefix| Command::AllowWithin {
         key,
@@ -368,8 +340,11 @@ async fn allow(admin: &Admin, call: &AdminCall) -> AdminResult {
     bucket::info(admin, id).await
 }
 
-async fn deny(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let asked: BucketKeyPermChangeRequest = call.body()?;
+async fn deny(
+    admin: &Admin,
+    call: &AdminCall<BucketKeyPermChangeRequest>,
+) -> AdminResult<GetBucketInfoResponse> {
+    let asked = call.body()?;
     let (key, id, permissions) = read(admin, &asked)?;
     if asked.prefix.is_some() {
         let expected =

@@ -1,6 +1,6 @@
 use super::down_nodes;
 use super::layout_statistics::{self, shard_bytes};
-use crate::call::{AdminCall, json};
+use crate::call::AdminCall;
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
 use crate::model::{
@@ -11,7 +11,7 @@ use crate::model::{
     NodeUpdateTrackers, PreviewClusterLayoutChangesResponse, RevertClusterLayoutRequest,
     UpdateClusterLayoutRequest, in_words, leaders_in_words, rotation_advice,
 };
-use crate::{Admin, search};
+use crate::{Admin, api, search};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::SHARD_COUNT;
@@ -24,58 +24,24 @@ use troupe_control::{Command, ControlError, ControlSnapshot};
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![
-        Endpoint::get::<GetClusterLayoutResponse>(
-            "GetClusterLayout",
-            get,
-            "The current roles and the staged changes",
-        ),
-        Endpoint::get::<GetClusterLayoutHistoryResponse>(
-            "GetClusterLayoutHistory",
-            history,
-            "The layout versions, and the progress of each node in a change",
-        ),
-        Endpoint::post::<GetClusterLayoutResponse>(
-            "UpdateClusterLayout",
-            update,
-            "Stage changes of the layout",
-        )
-        .takes::<UpdateClusterLayoutRequest>(),
-        Endpoint::post::<PreviewClusterLayoutChangesResponse>(
-            "PreviewClusterLayoutChanges",
-            preview,
-            "Preview the staged changes together with those in the body, without staging the latter",
-        )
-        .read_only()
-        .may_take::<UpdateClusterLayoutRequest>(),
-        Endpoint::post::<ApplyClusterLayoutResponse>("ApplyClusterLayout", apply, "Apply the staged changes")
-            .takes::<ApplyClusterLayoutRequest>(),
-        Endpoint::post::<GetClusterLayoutResponse>(
-            "RevertClusterLayout",
-            revert,
-            "Discard the staged changes",
-        )
-        .may_take::<RevertClusterLayoutRequest>(),
-        Endpoint::post::<ClusterLayoutSkipDeadNodesResponse>(
-            "ClusterLayoutSkipDeadNodes",
-            skip_dead_nodes,
-            "Stop a layout change from waiting for nodes that are down",
-        )
-        .takes::<ClusterLayoutSkipDeadNodesRequest>(),
-        Endpoint::post::<ApplyClusterLayoutResponse>(
-            "CancelClusterLayout",
-            cancel,
-            "Cancel a layout version that reads do not use yet",
-        )
-        .extension()
-        .takes::<CancelClusterLayoutRequest>(),
+        Endpoint::new(api::GetClusterLayout, get),
+        Endpoint::new(api::GetClusterLayoutHistory, history),
+        Endpoint::new(api::UpdateClusterLayout, update),
+        Endpoint::new(api::PreviewClusterLayoutChanges, preview)
+            .read_only()
+            .optional_body(),
+        Endpoint::new(api::ApplyClusterLayout, apply),
+        Endpoint::new(api::RevertClusterLayout, revert).optional_body(),
+        Endpoint::new(api::ClusterLayoutSkipDeadNodes, skip_dead_nodes),
+        Endpoint::new(api::CancelClusterLayout, cancel).extension(),
     ]
 }
 
-async fn get(admin: &Admin, _: &AdminCall) -> AdminResult {
-    json(&current(admin, &admin.control.snapshot()))
+async fn get(admin: &Admin, _: &AdminCall) -> AdminResult<GetClusterLayoutResponse> {
+    Ok(current(admin, &admin.control.snapshot()))
 }
 
-async fn history(admin: &Admin, _: &AdminCall) -> AdminResult {
+async fn history(admin: &Admin, _: &AdminCall) -> AdminResult<GetClusterLayoutHistoryResponse> {
     let snapshot = admin.control.snapshot();
     let layout = &snapshot.layout;
     // The storage nodes of an older version are needed, and vote, until the newer version has taken
@@ -106,7 +72,7 @@ async fn history(admin: &Admin, _: &AdminCall) -> AdminResult {
         }
     };
 
-    json(&GetClusterLayoutHistoryResponse {
+    Ok(GetClusterLayoutHistoryResponse {
         current_version,
         min_ack: oldest_needed,
         versions: snapshot
@@ -155,8 +121,11 @@ fn trackers(layout: &Layout) -> Option<BTreeMap<String, NodeUpdateTrackers>> {
 
 /// Handles `ClusterLayoutSkipDeadNodes`: stops a layout change from waiting for nodes that are
 /// down. Running nodes are never skipped, because they report their own progress.
-async fn skip_dead_nodes(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let asked: ClusterLayoutSkipDeadNodesRequest = call.body()?;
+async fn skip_dead_nodes(
+    admin: &Admin,
+    call: &AdminCall<ClusterLayoutSkipDeadNodesRequest>,
+) -> AdminResult<ClusterLayoutSkipDeadNodesResponse> {
+    let asked = call.body()?;
     let meant = asked.nodes.map(|ids| {
         ids.iter()
             .map(|id| search::node(id))
@@ -193,7 +162,7 @@ async fn skip_dead_nodes(admin: &Admin, call: &AdminCall) -> AdminResult {
             ids.join(", ")
         );
     }
-    json(&ClusterLayoutSkipDeadNodesResponse {
+    Ok(ClusterLayoutSkipDeadNodesResponse {
         sync_updated: if may_miss_data {
             ids.clone()
         } else {
@@ -203,8 +172,11 @@ async fn skip_dead_nodes(admin: &Admin, call: &AdminCall) -> AdminResult {
     })
 }
 
-async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let asked: UpdateClusterLayoutRequest = call.body()?;
+async fn update(
+    admin: &Admin,
+    call: &AdminCall<UpdateClusterLayoutRequest>,
+) -> AdminResult<GetClusterLayoutResponse> {
+    let asked = call.body()?;
     let roles = asked
         .roles
         .into_iter()
@@ -213,7 +185,7 @@ async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     let parameters = asked.parameters.map(Into::into);
     call.change(admin, Command::StageLayout { roles, parameters })
         .await?;
-    get(admin, call).await
+    Ok(current(admin, &admin.control.snapshot()))
 }
 
 fn staged(change: NodeRoleChange) -> Result<(NodeId, StagedRole), AdminError> {
@@ -236,8 +208,11 @@ fn staged(change: NodeRoleChange) -> Result<(NodeId, StagedRole), AdminError> {
 }
 
 /// Previews the staged changes together with those in the request, without staging the latter.
-async fn preview(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let asked: UpdateClusterLayoutRequest = call.body_or_default()?;
+async fn preview(
+    admin: &Admin,
+    call: &AdminCall<UpdateClusterLayoutRequest>,
+) -> AdminResult<PreviewClusterLayoutChangesResponse> {
+    let asked = call.body_or_default()?;
     let snapshot = admin.control.snapshot();
     let current = snapshot.layout.version();
 
@@ -252,7 +227,7 @@ async fn preview(admin: &Admin, call: &AdminCall) -> AdminResult {
         .then(asked.parameters.map_or_default(Into::into));
     let parameters = current.next_parameters(parameters, &admin.identity.configured);
 
-    json(&match current.next(&roles, parameters) {
+    Ok(match current.next(&roles, parameters) {
         Ok(next) => {
             let (down_nodes, unserved_partitions) = down_nodes::of_version(admin, &next);
             PreviewClusterLayoutChangesResponse::Success {
@@ -274,7 +249,10 @@ async fn preview(admin: &Admin, call: &AdminCall) -> AdminResult {
 /// The call succeeds even if nodes are down, and names them in its response. Garage's tools send
 /// only a version number and must keep working, and a node could stop right after any check anyway.
 /// The command `troupe layout apply` makes its own check, and refuses if nodes are down.
-async fn apply(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn apply(
+    admin: &Admin,
+    call: &AdminCall<ApplyClusterLayoutRequest>,
+) -> AdminResult<ApplyClusterLayoutResponse> {
     let ApplyClusterLayoutRequest { version } = call.body()?;
     let before = admin.control.snapshot().layout.version().clone();
     call.change(admin, Command::ApplyLayout { version }).await?;
@@ -290,7 +268,7 @@ async fn apply(admin: &Admin, call: &AdminCall) -> AdminResult {
         )
     }));
     let statistics = Some(layout_statistics::of(&before, applied));
-    json(&ApplyClusterLayoutResponse {
+    Ok(ApplyClusterLayoutResponse {
         message,
         layout: current(admin, &snapshot),
         statistics,
@@ -300,7 +278,10 @@ async fn apply(admin: &Admin, call: &AdminCall) -> AdminResult {
 /// Handles `CancelClusterLayout`: creates a layout version with the roles and shard assignment of
 /// the version that reads still use. The change does not wait for nodes that lose their role as a
 /// result and are down. With `dry_run`, only describes the change.
-async fn cancel(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn cancel(
+    admin: &Admin,
+    call: &AdminCall<CancelClusterLayoutRequest>,
+) -> AdminResult<ApplyClusterLayoutResponse> {
     let CancelClusterLayoutRequest { version, dry_run } = call.body()?;
     let layout = admin.control.snapshot().layout.clone();
     let (back_to, next) = layout
@@ -344,7 +325,7 @@ async fn cancel(admin: &Admin, call: &AdminCall) -> AdminResult {
         .await?;
     }
 
-    json(&ApplyClusterLayoutResponse {
+    Ok(ApplyClusterLayoutResponse {
         message,
         layout: current(admin, &admin.control.snapshot()),
         statistics: None,
@@ -358,7 +339,10 @@ fn awaited(node: &DownNode) -> String {
     )
 }
 
-async fn revert(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn revert(
+    admin: &Admin,
+    call: &AdminCall<RevertClusterLayoutRequest>,
+) -> AdminResult<GetClusterLayoutResponse> {
     let RevertClusterLayoutRequest { version } = call.body_or_default()?;
     if version
         .is_some_and(|version| version != admin.control.snapshot().layout.version().number + 1)
@@ -369,7 +353,7 @@ async fn revert(admin: &Admin, call: &AdminCall) -> AdminResult {
         });
     }
     call.change(admin, Command::RevertLayout).await?;
-    get(admin, call).await
+    Ok(current(admin, &admin.control.snapshot()))
 }
 
 fn current(admin: &Admin, snapshot: &ControlSnapshot) -> GetClusterLayoutResponse {

@@ -1,12 +1,12 @@
 //! Endpoints that are addressed to particular nodes. The query parameter `node` is `self` (the
 //! default), `*` for all nodes, or a node id.
 
+use crate::api::{self, ApiCall};
 use crate::call::{AdminCall, json};
-use crate::endpoint::{Audited, Endpoint};
+use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
-use crate::model::{LocalAnswer, LocalCall, *};
+use crate::model::{LocalAnswer, LocalCall, LocalLaunchRepairOperationRequest, MultiResponse};
 use crate::{Admin, audit, local, traffic};
-use actix_web::http::Method;
 use futures_util::future::join_all;
 use schemars::JsonSchema;
 use serde_json::Value;
@@ -17,117 +17,66 @@ const NODE_MEANING: &str = "The nodes to address: an id, `*` for all, or `self` 
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![
-        get::<LocalGetNodeInfoResponse>(
-            "GetNodeInfo",
-            "The versions and features of nodes",
-            |_| Ok(LocalCall::GetNodeInfo),
-        ),
-        get::<LocalGetNodeStatisticsResponse>("GetNodeStatistics", "Statistics of nodes", |_| {
-            Ok(LocalCall::GetNodeStatistics)
-        }),
-        post::<Vec<WorkerInfoResp>>("ListWorkers", "The background workers", |call| {
+        forwarded(api::GetNodeInfo, |_| Ok(LocalCall::GetNodeInfo)),
+        forwarded(api::GetNodeStatistics, |_| Ok(LocalCall::GetNodeStatistics)),
+        forwarded(api::ListWorkers, |call| {
             call.body_or_default().map(LocalCall::ListWorkers)
         })
         .read_only()
-        .may_take::<LocalListWorkersRequest>(),
-        post::<WorkerInfoResp>(
-            "GetWorkerInfo",
-            "The details of one background worker",
-            |call| call.body().map(LocalCall::GetWorkerInfo),
-        )
-        .read_only()
-        .takes::<LocalGetWorkerInfoRequest>(),
-        post::<BTreeMap<String, String>>(
-            "GetWorkerVariable",
-            "The worker variables and their values",
-            |call| call.body_or_default().map(LocalCall::GetWorkerVariable),
-        )
-        .read_only()
-        .may_take::<LocalGetWorkerVariableRequest>(),
-        post::<WorkerVariable>(
-            "SetWorkerVariable",
-            "Set a worker variable persistently",
-            |call| call.body().map(LocalCall::SetWorkerVariable),
-        )
-        .takes::<WorkerVariable>(),
-        post::<String>(
-            "CreateMetadataSnapshot",
-            "Take snapshots of running nodes; returns their paths",
-            |_| Ok(LocalCall::CreateMetadataSnapshot),
-        ),
-        post::<()>(
-            "LaunchRepairOperation",
-            "Start, pause or cancel a repair",
-            repair,
-        )
-        .takes::<LocalLaunchRepairOperationRequest>(),
-        Endpoint::get::<MultiResponse<Vec<Value>>>(
-            "ListBlockErrors",
-            block_errors,
-            "Always empty, because Troupe stores no blocks",
-        )
-        .accepts("node", NODE_MEANING),
-        get::<PollersResp>("GetPollers", "The number of waiting polls, by node", |_| {
-            Ok(LocalCall::GetPollers)
+        .optional_body(),
+        forwarded(api::GetWorkerInfo, |call| {
+            call.body().map(LocalCall::GetWorkerInfo)
         })
-        .extension(),
-        get::<TopResp>(
-            "GetTop",
-            "Sample operations for a few seconds, and return the busiest partitions, buckets, \
-             access keys and users",
-            |call| {
-                Ok(LocalCall::GetTop {
-                    seconds: traffic::seconds(call)?,
-                })
-            },
-        )
+        .read_only(),
+        forwarded(api::GetWorkerVariable, |call| {
+            call.body_or_default().map(LocalCall::GetWorkerVariable)
+        })
+        .read_only()
+        .optional_body(),
+        forwarded(api::SetWorkerVariable, |call| {
+            call.body().map(LocalCall::SetWorkerVariable)
+        }),
+        forwarded(api::CreateMetadataSnapshot, |_| {
+            Ok(LocalCall::CreateMetadataSnapshot)
+        }),
+        forwarded(api::LaunchRepairOperation, repair),
+        Endpoint::new(api::ListBlockErrors, block_errors).accepts("node", NODE_MEANING),
+        forwarded(api::GetPollers, |_| Ok(LocalCall::GetPollers)).extension(),
+        forwarded(api::GetTop, |call| {
+            Ok(LocalCall::GetTop {
+                seconds: traffic::seconds(call)?,
+            })
+        })
         .extension()
         .accepts(
             "seconds",
             "The length of the sample in seconds: 1 to 30; default 3",
         ),
-        get::<Vec<AlarmResp>>(
-            "ListAlarms",
-            "Conditions that need an operator's attention, by node",
-            |_| Ok(LocalCall::ListAlarms),
-        )
-        .extension(),
-        get::<TrafficResp>(
-            "GetTraffic",
-            "The K2V requests, errors and latencies of the last hour, by node and minute",
-            |_| Ok(LocalCall::GetTraffic),
-        )
-        .extension(),
-        get::<RecentRequestsResp>(
-            "ListRecentRequests",
-            "The most recent failed and slow K2V requests with their reasons, by node",
-            |_| Ok(LocalCall::ListRecentRequests),
-        )
+        forwarded(api::ListAlarms, |_| Ok(LocalCall::ListAlarms)).extension(),
+        forwarded(api::GetTraffic, |_| Ok(LocalCall::GetTraffic)).extension(),
+        forwarded(api::ListRecentRequests, |_| {
+            Ok(LocalCall::ListRecentRequests)
+        })
         .extension(),
     ]
 }
 
-/// A function that converts an admin API request into the [`LocalCall`] that is sent to each
-/// addressed node.
-type Parse = fn(&AdminCall) -> Result<LocalCall, AdminError>;
-
-/// Declares a `GET` endpoint that is forwarded to the nodes in the `node` parameter. Each node
-/// responds with a `T`.
-fn get<T: JsonSchema>(name: &'static str, summary: &'static str, parse: Parse) -> Endpoint {
-    let handler = async move |admin: &Admin, call: &AdminCall| run(admin, call, parse(call)?).await;
-    Endpoint::get::<MultiResponse<T>>(name, handler, summary).accepts("node", NODE_MEANING)
+/// Declares an endpoint that is forwarded to the nodes in the `node` parameter. `parse` converts the
+/// request into the [`LocalCall`] that each node receives.
+///
+/// The nodes' responses are passed on without being parsed as a `T`, because a node may run
+/// another release.
+fn forwarded<const IS_POST: bool, Request: JsonSchema + 'static, T: JsonSchema>(
+    call: ApiCall<IS_POST, Request, MultiResponse<T>>,
+    parse: fn(&AdminCall<Request>) -> AdminResult<LocalCall>,
+) -> Endpoint {
+    let handler =
+        async move |admin: &Admin, call: &AdminCall<Request>| run(admin, call, parse(call)?).await;
+    Endpoint::preencoded(call, handler).accepts("node", NODE_MEANING)
 }
 
-fn post<T: JsonSchema>(name: &'static str, summary: &'static str, parse: Parse) -> Endpoint {
-    Endpoint {
-        method: Method::POST,
-        audited: Audited::Always,
-        ..get::<T>(name, summary, parse)
-    }
-}
-
-fn repair(call: &AdminCall) -> Result<LocalCall, AdminError> {
-    let asked: LocalLaunchRepairOperationRequest = call.body()?;
+fn repair(call: &AdminCall<LocalLaunchRepairOperationRequest>) -> AdminResult<LocalCall> {
+    let asked = call.body()?;
     if !asked.repair_type.is_offered() {
         let reason =
             "Troupe does not offer this repair: `troupe repair --help` lists the available ones";
@@ -141,18 +90,18 @@ fn repair(call: &AdminCall) -> Result<LocalCall, AdminError> {
 
 /// Handles `ListBlockErrors`, which Garage's Kubernetes operator requires. Returns an empty list
 /// for each addressed node without contacting it, because Troupe stores no blocks.
-async fn block_errors(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn block_errors(admin: &Admin, call: &AdminCall) -> AdminResult<MultiResponse<Vec<Value>>> {
     let success = asked(admin, call)?
         .iter()
-        .map(|node| (node.to_string(), Vec::<Value>::new()))
+        .map(|node| (node.to_string(), Vec::new()))
         .collect();
-    json(&MultiResponse {
+    Ok(MultiResponse {
         success,
         error: BTreeMap::new(),
     })
 }
 
-async fn run(admin: &Admin, call: &AdminCall, local_call: LocalCall) -> AdminResult {
+async fn run<R>(admin: &Admin, call: &AdminCall<R>, local_call: LocalCall) -> AdminResult {
     let answers = asked(admin, call)?.into_iter().map(|node| {
         let local_call = local_call.clone();
         async move { (node, ask(admin, node, local_call).await) }
@@ -174,7 +123,7 @@ async fn run(admin: &Admin, call: &AdminCall, local_call: LocalCall) -> AdminRes
     json(&response)
 }
 
-fn asked(admin: &Admin, call: &AdminCall) -> Result<Vec<NodeId>, AdminError> {
+fn asked<R>(admin: &Admin, call: &AdminCall<R>) -> Result<Vec<NodeId>, AdminError> {
     let this = admin.identity.node;
     match call.parameter("node") {
         None | Some("self") => Ok(vec![this]),

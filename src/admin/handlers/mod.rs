@@ -50,7 +50,7 @@ pub fn json_calls() -> impl Iterator<Item = &'static Endpoint> {
 /// Returns whether `name` is meaningful in a token's scope: an endpoint name, `*`, `ReadItems` or
 /// `WriteItems`.
 pub fn is_scope(name: &str) -> bool {
-    ["*", READ_ITEMS, WRITE_ITEMS].contains(&name) || by_name(name).is_some()
+    ["*", READ_ITEMS.0, WRITE_ITEMS.0].contains(&name) || by_name(name).is_some()
 }
 
 fn endpoints() -> Vec<Endpoint> {

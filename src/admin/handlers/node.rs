@@ -1,10 +1,10 @@
 use crate::access::Audience;
-use crate::call::{AdminCall, json};
-use crate::endpoint::{Endpoint, SuccessResponse};
+use crate::call::AdminCall;
+use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
-use crate::health;
 use crate::model::{AcceptDataLossResponse, FreeSpaceResp, GetClusterHealthResponse};
 use crate::{Admin, alarms};
+use crate::{api, health};
 use actix_web::HttpResponse;
 use actix_web::http::header::ContentType;
 use serde_json::Value;
@@ -15,46 +15,16 @@ use troupe_gateway::metrics::Exposition;
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![
-        Endpoint::get::<()>(
-            "Health",
-            health,
-            "Whether every shard can be read and written; 503 if not",
-        )
-        .at("/health", Audience::Probes)
-        .responds(SuccessResponse::Text),
-        Endpoint::get::<()>("Live", live, "Whether the process responds")
-            .at("/livez", Audience::Probes)
-            .responds(SuccessResponse::Text),
-        Endpoint::get::<()>(
-            "Ready",
-            ready,
-            "Whether this node can serve reads and writes; 503 if not",
-        )
-        .at("/readyz", Audience::Probes)
-        .accepts("readOnly", "`true` to check only reads")
-        .responds(SuccessResponse::Text),
-        Endpoint::get::<()>(
-            "Metrics",
-            metrics,
-            "The node's metrics, in Prometheus format",
-        )
-        .at("/metrics", Audience::Scrapers)
-        .responds(SuccessResponse::Text),
-        Endpoint::get::<Value>("OpenApi", description, "This description")
-            .at("/openapi.json", Audience::Public),
-        Endpoint::get::<Value>(
-            "K2vOpenApi",
-            k2v_description,
-            "The description of the K2V API",
-        )
-        .at("/k2v-openapi.json", Audience::Public),
-        Endpoint::post::<AcceptDataLossResponse>(
-            "AcceptDataLoss",
-            accept_data_loss,
-            "Let this node serve reads again after a data loss, although it has not synced with \
-             all other replicas",
-        )
-        .extension(),
+        Endpoint::text(api::Health, health).at("/health", Audience::Probes),
+        Endpoint::text(api::Live, live).at("/livez", Audience::Probes),
+        Endpoint::text(api::Ready, ready)
+            .at("/readyz", Audience::Probes)
+            .accepts("readOnly", "`true` to check only reads"),
+        Endpoint::text(api::Metrics, metrics).at("/metrics", Audience::Scrapers),
+        Endpoint::new(api::OpenApi, description).at("/openapi.json", Audience::Public),
+        Endpoint::preencoded(api::K2vOpenApi, k2v_description)
+            .at("/k2v-openapi.json", Audience::Public),
+        Endpoint::new(api::AcceptDataLoss, accept_data_loss).extension(),
     ]
 }
 
@@ -237,8 +207,8 @@ fn write_node_gauges(
     );
 }
 
-async fn description(_: &Admin, _: &AdminCall) -> AdminResult {
-    json(&crate::openapi::document(&super::ENDPOINTS))
+async fn description(_: &Admin, _: &AdminCall) -> AdminResult<Value> {
+    Ok(crate::openapi::document(&super::ENDPOINTS))
 }
 
 async fn k2v_description(_: &Admin, _: &AdminCall) -> AdminResult {
@@ -250,7 +220,7 @@ async fn k2v_description(_: &Admin, _: &AdminCall) -> AdminResult {
 /// Handles `AcceptDataLoss`: lets this node take part in read quorums again after a data loss,
 /// although it has not synced with all other replicas. Also revokes all temporary credentials that
 /// have been issued so far.
-async fn accept_data_loss(admin: &Admin, _: &AdminCall) -> AdminResult {
+async fn accept_data_loss(admin: &Admin, _: &AdminCall) -> AdminResult<AcceptDataLossResponse> {
     // Revoke up to the latest possible time, because credentials may have been issued before a
     // clock moved backwards.
     let time = cluster_time();
@@ -265,7 +235,7 @@ async fn accept_data_loss(admin: &Admin, _: &AdminCall) -> AdminResult {
         .unwrap_or_else(|error| Err(error.to_string()))
         .map_err(AdminError::Disk)?;
 
-    json(&AcceptDataLossResponse {
+    Ok(AcceptDataLossResponse {
         was_waiting: admin.node.accept_data_loss(revoked_up_to).await?,
         kept_directories,
     })

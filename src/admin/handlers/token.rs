@@ -1,5 +1,5 @@
-use crate::access::{Caller, ListenerAuth, OWN_TOKEN};
-use crate::call::{AdminCall, json};
+use crate::access::{Caller, ListenerAuth};
+use crate::call::AdminCall;
 use crate::dates::{expiration, rfc3339};
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
@@ -9,7 +9,7 @@ use crate::model::{
     UpdateAdminTokenRequestBody,
 };
 use crate::tickets::random_secret;
-use crate::{Admin, search};
+use crate::{Admin, api, search};
 use sha2::{Digest, Sha256};
 use troupe_base::clock::WallMs;
 use troupe_base::process::lease_now;
@@ -19,59 +19,28 @@ const NAME_DEFAULT: &str = "Unnamed token";
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![
-        Endpoint::get::<Vec<GetAdminTokenInfoResponse>>(
-            "ListAdminTokens",
-            list,
-            "All tokens of this API, without their secrets",
-        ),
-        Endpoint::get::<GetAdminTokenInfoResponse>(
-            "GetAdminTokenInfo",
-            get,
-            "A token, without its secret",
-        )
-        .by_id_or_search(),
-        Endpoint::get::<GetAdminTokenInfoResponse>(
-            OWN_TOKEN,
-            current,
-            "The caller's own token, whatever its scope",
-        ),
-        Endpoint::post::<CreateAdminTokenResponse>(
-            "CreateAdminToken",
-            create,
-            "Create a token within the scope of the caller's token",
-        )
-        .may_take::<UpdateAdminTokenRequestBody>(),
-        Endpoint::post::<GetAdminTokenInfoResponse>("UpdateAdminToken", update, "Change a token")
-            .by_id()
-            .takes::<UpdateAdminTokenRequestBody>(),
-        Endpoint::post::<()>("DeleteAdminToken", delete, "Delete a token")
+        Endpoint::new(api::ListAdminTokens, list),
+        Endpoint::new(api::GetAdminTokenInfo, get).by_id_or_search(),
+        Endpoint::new(api::GetCurrentAdminTokenInfo, current),
+        Endpoint::new(api::CreateAdminToken, create).optional_body(),
+        Endpoint::new(api::UpdateAdminToken, update).by_id(),
+        Endpoint::new(api::DeleteAdminToken, delete)
             .by_id()
             .accepts(
                 "withDescendants",
                 "`true` to also delete the tokens that this token created, directly or indirectly",
             ),
-        Endpoint::post::<CreateConsoleLinkResponse>(
-            "CreateConsoleLink",
-            create_link,
-            "Create a link that signs one browser in to this node's console, with the caller's \
-             permissions",
-        )
-        .extension(),
+        Endpoint::new(api::CreateConsoleLink, create_link).extension(),
     ]
 }
 
-async fn list(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn list(admin: &Admin, call: &AdminCall) -> AdminResult<Vec<GetAdminTokenInfoResponse>> {
     let snapshot = admin.control.snapshot();
     let stored = snapshot.admin_tokens().map(|token| info(token, call.now));
-    json(
-        &configured(admin)
-            .into_iter()
-            .chain(stored)
-            .collect::<Vec<_>>(),
-    )
+    Ok(configured(admin).into_iter().chain(stored).collect())
 }
 
-async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn get(admin: &Admin, call: &AdminCall) -> AdminResult<GetAdminTokenInfoResponse> {
     let snapshot = admin.control.snapshot();
     let token = match (call.parameter("id"), call.parameter("search")) {
         (Some(id), None) => {
@@ -81,14 +50,14 @@ async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
         (None, Some(text)) => search::admin_token(&snapshot, text)?,
         _ => return Err(AdminError::OneOf("`id` and `search`")),
     };
-    json(&GetAdminTokenInfoResponse {
+    Ok(GetAdminTokenInfoResponse {
         descendants: descendants(admin, token.id),
         ..info(token, call.now)
     })
 }
 
-async fn current(admin: &Admin, call: &AdminCall) -> AdminResult {
-    json(&match (&call.caller, admin.access) {
+async fn current(admin: &Admin, call: &AdminCall) -> AdminResult<GetAdminTokenInfoResponse> {
+    Ok(match (&call.caller, admin.access) {
         (Caller::Token { id, .. }, _) => info_by_id(admin, *id, call.now)?,
         (Caller::Operator, ListenerAuth::Port) => configured_info("admin_token", "*"),
         (Caller::Operator, ListenerAuth::Socket) => configured_info("admin.sock", "*"),
@@ -96,8 +65,11 @@ async fn current(admin: &Admin, call: &AdminCall) -> AdminResult {
     })
 }
 
-async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let asked: UpdateAdminTokenRequestBody = call.body_or_default()?;
+async fn create(
+    admin: &Admin,
+    call: &AdminCall<UpdateAdminTokenRequestBody>,
+) -> AdminResult<CreateAdminTokenResponse> {
+    let asked = call.body_or_default()?;
     let id = AdminTokenId(rand::random());
     call.audit.note("id", id.to_string());
     let secret_token = format!("{id}.{}", random_secret());
@@ -111,15 +83,18 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
         scope,
     };
     call.change(admin, command).await?;
-    json(&CreateAdminTokenResponse {
+    Ok(CreateAdminTokenResponse {
         secret_token,
         info: info_by_id(admin, id, call.now)?,
     })
 }
 
-async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn update(
+    admin: &Admin,
+    call: &AdminCall<UpdateAdminTokenRequestBody>,
+) -> AdminResult<GetAdminTokenInfoResponse> {
     let id = token_id(call)?;
-    let asked: UpdateAdminTokenRequestBody = call.body()?;
+    let asked = call.body()?;
     let name = asked.name.map(|name| name.parse()).transpose()?;
     let expires_ms = expiration(asked.expiration.as_deref(), asked.never_expires)?;
     let scope = checked_scope(asked.scope)?;
@@ -133,10 +108,10 @@ async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
         },
     )
     .await?;
-    json(&info_by_id(admin, id, call.now)?)
+    info_by_id(admin, id, call.now)
 }
 
-async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult<()> {
     let id = token_id(call)?;
     let with_descendants = call.flag("withDescendants")?;
     call.audit.note("descendants", descendants(admin, id));
@@ -148,7 +123,7 @@ async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
         },
     )
     .await?;
-    json(&())
+    Ok(())
 }
 
 /// Checks that each name in `scope` is valid printable text, and returns the scope. Unknown names
@@ -172,7 +147,7 @@ fn descendants(admin: &Admin, of: AdminTokenId) -> Vec<String> {
 }
 
 /// Parses the query parameter `id` as an admin token id. A malformed id is reported as "not found".
-fn token_id(call: &AdminCall) -> Result<AdminTokenId, AdminError> {
+fn token_id<R>(call: &AdminCall<R>) -> Result<AdminTokenId, AdminError> {
     let id = call.needed("id")?;
     id.parse()
         .map_err(|_| AdminError::NoTokenFound(id.to_owned()))
@@ -239,11 +214,11 @@ fn info(token: &AdminToken, now: WallMs) -> GetAdminTokenInfoResponse {
     }
 }
 
-async fn create_link(admin: &Admin, call: &AdminCall) -> AdminResult {
+async fn create_link(admin: &Admin, call: &AdminCall) -> AdminResult<CreateConsoleLinkResponse> {
     let console = admin.console.as_ref().ok_or(AdminError::NoConsole)?;
     let login = call.caller.login().ok_or(AdminError::TokenRefused)?;
     let code = console.links.issue(login, (), lease_now());
-    json(&CreateConsoleLinkResponse {
+    Ok(CreateConsoleLinkResponse {
         origin: console.origin.clone(),
         path: format!("/console/login?code={code}"),
         expires_in_secs: LINK_LIFETIME.as_secs(),

@@ -14,10 +14,10 @@ use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
 use progress::Display;
 use reqwest::StatusCode;
-use serde_json::json;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
+use troupe_admin::api;
 use troupe_backup::{
     BackupError, BackupOptions, BackupRequest, BackupTime, Cluster, ClusterAccess, HistoryOptions,
     Meter, PartitionFilter, PrivateKeys, Recipient, Repository, RepositoryLocation, Restore,
@@ -55,7 +55,7 @@ pub(super) async fn run(
         } => {
             let recipient = read_recipient(recipient, auth_key)?;
 
-            let node = NodeAccess::connect(client()?, "CreateBackup").await?;
+            let node = NodeAccess::connect(client()?, api::CreateBackup).await?;
             let repository = Repository::open_or_create(&repository.repository, recipient)?;
             let options = BackupOptions {
                 buckets: bucket,
@@ -203,7 +203,7 @@ async fn restore(
     args: &RestoreArgs,
     display: &Display,
 ) -> Result<Report, CliError> {
-    let node = NodeAccess::connect(client, "RestoreBackup").await?;
+    let node = NodeAccess::connect(client, api::RestoreBackup).await?;
     let repository = open(&args.repository, &args.identity).await?;
     let options = args.options();
     let mut restore = display
@@ -261,7 +261,7 @@ async fn retire(client: &Client, yes: bool) -> Result<Report, CliError> {
         yes,
         "Run without a continuous backup, and without an alarm about that?",
     )?;
-    client.post::<()>("RetireBackup", &[], &json!({})).await?;
+    client.post(api::RetireBackup, &[], &()).await?;
     Ok(Report::done(
         "The cluster expects no continuous backup. No backup was deleted.".to_owned(),
     ))
@@ -534,13 +534,16 @@ fn timestamp(text: &str) -> Result<BackupTime, &'static str> {
 /// API operation `call`.
 struct NodeAccess {
     client: Client,
-    call: &'static str,
+    call: api::Post<api::Binary, api::Binary>,
 }
 
 impl NodeAccess {
     /// Checks that the node is reachable, and fails immediately if it is not. Later requests
     /// instead wait for a node that is restarting.
-    async fn connect(client: Client, call: &'static str) -> Result<NodeAccess, ClientError> {
+    async fn connect(
+        client: Client,
+        call: api::Post<api::Binary, api::Binary>,
+    ) -> Result<NodeAccess, ClientError> {
         client.reach().await?;
         Ok(NodeAccess { client, call })
     }

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use tokio::time::Instant;
-use troupe_admin::model::ListBucketsResponseItem;
+use troupe_admin::api;
 use troupe_base::clock::wall_now;
 use troupe_garage::{GarageAdmin, GarageState};
 
@@ -102,7 +102,7 @@ impl<'a> ItemsImport<'a> {
             return Err(ImportError::Endpoints.into());
         };
 
-        let buckets: Vec<ListBucketsResponseItem> = troupe.get("ListBuckets", &[]).await?;
+        let buckets = troupe.get(api::ListBuckets, &[]).await?;
         Ok(ItemsImport {
             args,
             garage,

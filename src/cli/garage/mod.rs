@@ -13,10 +13,9 @@ use futures_util::TryFutureExt;
 use futures_util::future::LocalBoxFuture;
 use import::{ImportArgs, run_import};
 use std::path::PathBuf;
+use troupe_admin::api;
 use troupe_config::{Secret, cleaned};
-use troupe_garage::{
-    FollowerStatus, GarageAdmin, GarageError, GarageFollower, SYNC_CALL, TroupeAccess,
-};
+use troupe_garage::{FollowerStatus, GarageAdmin, GarageError, GarageFollower, TroupeAccess};
 use troupe_node::StopSignals;
 
 #[derive(Debug, Subcommand)]
@@ -76,7 +75,7 @@ impl GarageArgs {
 impl TroupeAccess for Client {
     fn exchange(&self, request: Vec<u8>) -> LocalBoxFuture<'_, Result<Vec<u8>, GarageError>> {
         Box::pin(
-            self.binary(SYNC_CALL, request)
+            self.binary(api::SyncWithGarage, request)
                 .map_err(|error| GarageError::Troupe(error.to_string())),
         )
     }

@@ -8,10 +8,12 @@ use crate::client::{Client, ClientError};
 use crate::limits::IMPORT_KEY_LIFE;
 use crate::report::note;
 use jiff::Timestamp;
-use serde_json::{Value, json};
 use std::convert::Infallible;
 use tokio::sync::OnceCell;
-use troupe_admin::model::{GetKeyInfoResponse, ListKeysResponseItem};
+use troupe_admin::api;
+use troupe_admin::model::{
+    ApiBucketKeyPerm, BucketKeyPermChangeRequest, GetKeyInfoResponse, UpdateKeyRequestBody,
+};
 use troupe_garage::IMPORT_KEY_NAME;
 
 pub(super) struct TemporaryKey<'a> {
@@ -35,13 +37,20 @@ impl<'a> TemporaryKey<'a> {
         let settings = self.settings();
         let key = self
             .key
-            .get_or_try_init(|| self.troupe.post("CreateKey", &[], &settings))
+            .get_or_try_init(|| self.troupe.post(api::CreateKey, &[], &settings))
             .await?;
-        let permissions = json!({ "read": true, "write": true });
-        let grant = json!({ "bucketId": bucket_id, "accessKeyId": key.access_key_id, "permissions": permissions });
-        self.troupe
-            .post::<Value>("AllowBucketKey", &[], &grant)
-            .await?;
+        let grant = BucketKeyPermChangeRequest {
+            bucket_id: bucket_id.to_owned(),
+            access_key_id: key.access_key_id.clone(),
+            permissions: ApiBucketKeyPerm {
+                read: true,
+                write: true,
+                owner: false,
+            },
+            prefix: None,
+            whole_bucket: false,
+        };
+        self.troupe.post(api::AllowBucketKey, &[], &grant).await?;
         Ok((
             &key.access_key_id,
             key.secret_access_key.as_deref().unwrap_or_default(),
@@ -63,27 +72,25 @@ impl<'a> TemporaryKey<'a> {
     pub(super) async fn renew(&self) -> Result<(), ClientError> {
         let Some(id) = self.id() else { return Ok(()) };
         self.troupe
-            .post::<Value>("UpdateKey", &[("id", id)], &self.settings())
+            .post(api::UpdateKey, &[("id", id)], &self.settings())
             .await
             .map(drop)
     }
 
     pub(super) async fn delete(self) -> Result<(), ClientError> {
         let Some(id) = self.id() else { return Ok(()) };
-        self.troupe
-            .post("DeleteKey", &[("id", id)], &json!({}))
-            .await
+        self.troupe.post(api::DeleteKey, &[("id", id)], &()).await
     }
 
     /// Deletes the temporary keys that earlier imports from the same Garage have left in Troupe.
     pub(super) async fn delete_abandoned(&self) -> Result<(), ClientError> {
-        let keys: Vec<ListKeysResponseItem> = self.troupe.get("ListKeys", &[]).await?;
+        let keys = self.troupe.get(api::ListKeys, &[]).await?;
         for key in keys
             .iter()
             .filter(|key| key.name == self.name && self.id() != Some(&key.id))
         {
             self.troupe
-                .post::<()>("DeleteKey", &[("id", &key.id)], &json!({}))
+                .post(api::DeleteKey, &[("id", &key.id)], &())
                 .await?;
         }
         Ok(())
@@ -93,7 +100,11 @@ impl<'a> TemporaryKey<'a> {
         self.key.get().map(|key| key.access_key_id.as_str())
     }
 
-    fn settings(&self) -> Value {
-        json!({ "name": self.name, "expiration": (Timestamp::now() + IMPORT_KEY_LIFE).to_string() })
+    fn settings(&self) -> UpdateKeyRequestBody {
+        UpdateKeyRequestBody {
+            name: Some(self.name.clone()),
+            expiration: Some((Timestamp::now() + IMPORT_KEY_LIFE).to_string()),
+            ..Default::default()
+        }
     }
 }

@@ -19,11 +19,11 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
+use troupe_admin::api;
 use troupe_admin::model::{
-    ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutSkipDeadNodesRequest,
-    ClusterLayoutSkipDeadNodesResponse, GetClusterLayoutHistoryResponse, GetClusterLayoutResponse,
-    GetClusterStatusResponse, GetShardMapResponse, LocalListWorkersRequest, MultiResponse,
-    NodeAssignedRole, NodeResp, NodeRoleAction, NodeRoleChange,
+    ApplyClusterLayoutRequest, ClusterLayoutSkipDeadNodesRequest, GetClusterLayoutHistoryResponse,
+    GetClusterLayoutResponse, GetClusterStatusResponse, GetShardMapResponse,
+    LocalListWorkersRequest, NodeAssignedRole, NodeResp, NodeRoleAction, NodeRoleChange,
     PreviewClusterLayoutChangesResponse, UpdateClusterLayoutRequest, WorkerInfoResp,
     rotation_advice,
 };
@@ -70,9 +70,9 @@ struct ClusterState {
 impl ClusterState {
     async fn fetch(client: &Client) -> Result<ClusterState, CliError> {
         Ok(ClusterState {
-            layout: client.get("GetClusterLayout", &[]).await?,
-            history: client.get("GetClusterLayoutHistory", &[]).await?,
-            status: client.get("GetClusterStatus", &[]).await?,
+            layout: client.get(api::GetClusterLayout, &[]).await?,
+            history: client.get(api::GetClusterLayoutHistory, &[]).await?,
+            status: client.get(api::GetClusterStatus, &[]).await?,
         })
     }
 
@@ -241,7 +241,7 @@ impl Replacement {
         };
 
         let message = match client
-            .post("PreviewClusterLayoutChanges", &[], &changes)
+            .post(api::PreviewClusterLayoutChanges, &[], &changes)
             .await?
         {
             PreviewClusterLayoutChangesResponse::Error { error } => {
@@ -274,12 +274,10 @@ impl Replacement {
         changes: &UpdateClusterLayoutRequest,
         version: u64,
     ) -> Result<(), CliError> {
-        let staged: GetClusterLayoutResponse =
-            client.post("UpdateClusterLayout", &[], changes).await?;
+        let staged = client.post(api::UpdateClusterLayout, &[], changes).await?;
         self.check_staged(&staged)?;
         let request = ApplyClusterLayoutRequest { version };
-        let _: ApplyClusterLayoutResponse =
-            client.post("ApplyClusterLayout", &[], &request).await?;
+        client.post(api::ApplyClusterLayout, &[], &request).await?;
         note!("Layout version {version} is applied.");
         Ok(())
     }
@@ -298,7 +296,7 @@ impl Replacement {
             return Ok(());
         }
 
-        let map: GetShardMapResponse = client.get("GetShardMap", &[]).await?;
+        let map = client.get(api::GetShardMap, &[]).await?;
         cluster.check_majority(&map)?;
 
         let mut gone = cluster.gone();
@@ -365,8 +363,8 @@ impl Replacement {
             allow_missing_data: false,
             nodes,
         };
-        let skipped: ClusterLayoutSkipDeadNodesResponse = client
-            .post("ClusterLayoutSkipDeadNodes", &[], &request)
+        let skipped = client
+            .post(api::ClusterLayoutSkipDeadNodes, &[], &request)
             .await?;
         Ok(!skipped.ack_updated.is_empty())
     }
@@ -381,8 +379,8 @@ impl Replacement {
             busy_only: false,
             error_only: false,
         };
-        let workers: MultiResponse<Vec<WorkerInfoResp>> = client
-            .post("ListWorkers", &[("node", &self.new)], &wanted)
+        let workers = client
+            .post(api::ListWorkers, &[("node", &self.new)], &wanted)
             .await?;
         let hand_over = workers
             .success
@@ -397,7 +395,7 @@ impl Replacement {
         )];
         left.extend(self.awaited_down_nodes(cluster));
 
-        let mut map: GetShardMapResponse = client.get("GetShardMap", &[]).await?;
+        let mut map = client.get(api::GetShardMap, &[]).await?;
         map.versions
             .retain(|version| version.version < cluster.layout.version);
         let shards = without_enough_replicas(&map, &cluster.gone());

@@ -1,7 +1,6 @@
 //! The Activity page: the recent failed and slow K2V requests of all nodes, with their reasons. An
 //! operator can sign out the users who made them.
 
-use crate::CallFailure;
 use crate::console::fields::url;
 use crate::console::frame::{Page, Updates};
 use crate::console::limits::LIST_BYTES_MAX;
@@ -11,15 +10,14 @@ use crate::console::widgets::{
     Tone, badge, bounded_table, card, confirmed, count, counted, empty, field, filter, latency,
     sentence, short_id, when,
 };
-use crate::model::{MultiResponse, RecentRequest, RecentRequestsResp, RevokeCredentialsRequest};
+use crate::model::{RecentRequest, RecentRequestsResp, RevokeCredentialsRequest};
+use crate::{CallFailure, api};
 use jiff::Timestamp;
 use maud::{Html, html};
-use serde::de::IgnoredAny;
 use std::cmp::Reverse;
 
 pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
-    let recent: MultiResponse<RecentRequestsResp> =
-        visit.api.get("ListRecentRequests", ALL_NODES).await?;
+    let recent = visit.api.get(api::ListRecentRequests, ALL_NODES).await?;
     let search = visit.query.text("q").trim().to_lowercase();
 
     let list = |of_node: fn(&RecentRequestsResp) -> &Vec<RecentRequest>, when_empty: Html| {
@@ -95,7 +93,7 @@ pub(super) async fn sign_out(visit: &Visit<'_>) -> Result<Done, CallFailure> {
     };
     visit
         .api
-        .post::<IgnoredAny>("RevokeCredentials", &[], &request)
+        .post(api::RevokeCredentials, &[], &request)
         .await?;
     Ok(Done::new(
         query.url("/activity", &["q"], &[]),
@@ -161,7 +159,7 @@ fn row(visit: &Visit<'_>, node: &str, request: &RecentRequest) -> Html {
 /// Renders the button that signs out the user who made `request`. Returns `None` unless the request
 /// used temporary credentials and the session may revoke them.
 fn sign_out_form(visit: &Visit<'_>, request: &RecentRequest) -> Option<Html> {
-    if !visit.may("RevokeCredentials") {
+    if !visit.may(api::RevokeCredentials) {
         return None;
     }
     let key = request.access_key_id.as_deref()?;

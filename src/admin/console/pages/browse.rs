@@ -6,7 +6,6 @@ use super::changes::read_when_changed;
 use super::item_table::{ItemSummary, item_rows, item_table};
 use super::queue;
 use super::snippets;
-use crate::CallFailure;
 use crate::console::fields::url;
 use crate::console::folders::{FoldLimits, FoldedRow, RowKind, fold, largest};
 use crate::console::frame::{Page, Updates};
@@ -22,6 +21,7 @@ use crate::console::widgets::{
     checkbox, count, empty, field, filter, fit, more, pager, size, table,
 };
 use crate::endpoint::{READ_ITEMS, WRITE_ITEMS};
+use crate::{CallFailure, api};
 use maud::{Html, html};
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
 use troupe_causality::Item;
@@ -53,7 +53,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let bucket = items.bucket(name)?;
 
     let actions = html! {
-        @if visit.may("GetBucketInfo") { a.button href=(url("/bucket", &[("id", &bucket.to_string())])) { "Bucket details" } }
+        @if visit.may(api::GetBucketInfo) { a.button href=(url("/bucket", &[("id", &bucket.to_string())])) { "Bucket details" } }
         a.button href=(visit.query.url("/search", &["bucket"], &[("prefix", visit.query.get("pk").unwrap_or(visit.query.text("prefix")))])) { "Search" }
         @if visit.may(WRITE_ITEMS) { a.button.primary href=(visit.query.url("/item/new", &["bucket", "pk"], &[])) { "New item" } }
     };
@@ -124,7 +124,7 @@ fn folder_url(visit: &Visit<'_>, folder: &str) -> String {
 }
 
 async fn choose_bucket(visit: &Visit<'_>) -> Result<Page, CallFailure> {
-    if !visit.may("ListBuckets") {
+    if !visit.may(api::ListBuckets) {
         let form = html! { form.card.stack { (field("Bucket name or id", "bucket", "", "")) button.primary { "Open" } } };
         return Ok(Page::of("Browse", form));
     }

@@ -14,12 +14,10 @@ use crate::console::widgets::{
 };
 use crate::endpoint::READ_ITEMS;
 use crate::model::{
-    ApiBucketQuotas, GetBucketInfoResponse, ListLargestPartitionsResponse, MultiResponse,
-    PartitionSize, TopResp, TopUser, UpdateBucketRequestBody,
+    ApiBucketQuotas, GetBucketInfoResponse, PartitionSize, TopUser, UpdateBucketRequestBody,
 };
-use crate::{BucketUsage, CallFailure};
+use crate::{CallFailure, api};
 use maud::{Html, html};
-use serde::de::IgnoredAny;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use troupe_config::Bytes;
@@ -30,9 +28,9 @@ const PARTITION_ROWS: usize = 10;
 
 pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let id = [("id", visit.query.text("id"))];
-    let bucket: GetBucketInfoResponse = visit.api.get("GetBucketInfo", &id).await?;
+    let bucket = visit.api.get(api::GetBucketInfo, &id).await?;
     let (totals, largest, busiest, grants) = tokio::join!(
-        visit.api.get::<BucketUsage>("GetBucketTotals", &id),
+        visit.api.get(api::GetBucketTotals, &id),
         largest(visit, &bucket),
         busiest(visit, &bucket),
         grants::of_bucket(visit, &bucket),
@@ -84,14 +82,14 @@ fn actions(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Html {
         @if visit.may(READ_ITEMS) {
             a.button.primary href=(url("/browse", &[("bucket", address(&bucket.global_aliases, &bucket.id))])) { "Browse" }
         }
-        @if visit.may("UpdateBucket") {
+        @if visit.may(api::UpdateBucket) {
             (popup(visit, ("Quotas", ""), &url("/bucket/quotas", &id), &html! {
                 (field("Maximum stored bytes", "size", &max_size.map_or_default(exact_size), "no limit, or e.g. 10 GB"))
                 (field("Maximum items", "items", &max_objects.map_or_default(|max| max.to_string()), "no limit"))
                 button.primary { "Save quotas" }
             }))
         }
-        @if visit.may("DeleteBucket") {
+        @if visit.may(api::DeleteBucket) {
             (confirmed(visit, ("Delete", "Delete bucket"), &url("/bucket/delete", &id), &html! {
                 p { "Only an empty bucket can be deleted. Its names can be reused immediately." }
             }))
@@ -124,10 +122,10 @@ async fn largest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Ht
     } else {
         PARTITIONS_SCANNED.to_string()
     };
-    let found: ListLargestPartitionsResponse = visit
+    let found = visit
         .api
         .get(
-            "ListLargestPartitions",
+            api::ListLargestPartitions,
             &[("id", &bucket.id), ("scan", &scan)],
         )
         .await?;
@@ -169,12 +167,12 @@ async fn largest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Ht
 /// partition only during a sample, and the page takes a sample only if the query has the field
 /// `sample`.
 async fn busiest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Html, CallFailure> {
-    visit.api.require("GetTop")?;
+    visit.api.require(api::GetTop)?;
 
     let mut sums: BTreeMap<String, (u64, u64)> = BTreeMap::new();
     let mut users = Vec::new();
     if visit.query.has("sample") {
-        let samples: MultiResponse<TopResp> = visit.api.get("GetTop", ALL_NODES).await?;
+        let samples = visit.api.get(api::GetTop, ALL_NODES).await?;
         users = TopUser::sums(samples.success.values());
         users.retain(|user| user.bucket == address(&bucket.global_aliases, &bucket.id));
         let prefix = format!("{}/", address(&bucket.global_aliases, &bucket.id));
@@ -235,8 +233,8 @@ pub(super) async fn set_quotas(visit: &Visit<'_>, form: &Fields) -> Result<Done,
     });
     visit
         .api
-        .post::<IgnoredAny>(
-            "UpdateBucket",
+        .post(
+            api::UpdateBucket,
             &id,
             &UpdateBucketRequestBody {
                 quotas,
@@ -250,7 +248,7 @@ pub(super) async fn set_quotas(visit: &Visit<'_>, form: &Fields) -> Result<Done,
 pub(super) async fn delete(visit: &Visit<'_>) -> Result<Done, CallFailure> {
     visit
         .api
-        .get::<()>("DeleteBucket", &[("id", visit.query.text("id"))])
+        .post(api::DeleteBucket, &[("id", visit.query.text("id"))], &())
         .await?;
     Ok(Done::new(url("/buckets", &[]), "Bucket deleted."))
 }

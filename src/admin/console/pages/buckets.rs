@@ -1,6 +1,5 @@
 //! The list of buckets.
 
-use crate::CallFailure;
 use crate::console::fields::{Fields, url};
 use crate::console::frame::Page;
 use crate::console::limits::LIST_BYTES_MAX;
@@ -10,13 +9,14 @@ use crate::console::widgets::{
     Tone, badge, count, empty, field, filter, paged_table, popup, short_id, size, when,
 };
 use crate::endpoint::READ_ITEMS;
-use crate::model::{CreateBucketRequest, GetBucketInfoResponse, ListBucketsResponseItem};
+use crate::model::{CreateBucketRequest, ListBucketsResponseItem};
+use crate::{CallFailure, api};
 use maud::{Html, html};
 use std::cmp::Reverse;
 
 pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let actions = html! {
-        @if visit.may("CreateBucket") {
+        @if visit.may(api::CreateBucket) {
             (popup(visit, ("New bucket", "primary"), &url("/bucket/create", &[]), &html! {
                 (field("Name", "name", "", "my-app"))
                 button.primary { "Create bucket" }
@@ -53,8 +53,10 @@ pub(super) async fn list(
     path: &str,
     link: impl Fn(&ListBucketsResponseItem) -> String,
 ) -> Result<Html, CallFailure> {
-    let mut buckets: Vec<ListBucketsResponseItem> =
-        visit.api.get("ListBuckets", &[("totals", "true")]).await?;
+    let mut buckets = visit
+        .api
+        .get(api::ListBuckets, &[("totals", "true")])
+        .await?;
     if buckets.is_empty() {
         let hint =
             "A bucket holds the items of one application. `troupe bucket create NAME` creates one.";
@@ -146,7 +148,7 @@ pub(super) async fn create(visit: &Visit<'_>, form: &Fields) -> Result<Done, Cal
         global_alias: Some(form.text("name").trim().to_owned()),
         local_alias: None,
     };
-    let bucket: GetBucketInfoResponse = visit.api.post("CreateBucket", &[], &request).await?;
+    let bucket = visit.api.post(api::CreateBucket, &[], &request).await?;
     Ok(Done::new(
         url("/bucket", &[("id", &bucket.id)]),
         "Bucket created. To use it, grant a key access.",

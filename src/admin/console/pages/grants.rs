@@ -2,18 +2,17 @@
 //! may use the bucket, and a key's page lists the buckets that the key may use.
 
 use super::buckets::{address, display_name};
-use crate::CallFailure;
 use crate::console::fields::{Fields, invalid, url};
 use crate::console::limits::{LIST_BYTES_MAX, SUGGESTIONS_MAX};
 use crate::console::stored_text::{cell, plain};
 use crate::console::visit::{Done, Visit};
 use crate::console::widgets::{Tone, badge, checkbox, field, paged_table, popup};
+use crate::endpoint::ScopeEntry;
 use crate::model::{
     ApiBucketKeyPerm, BucketKeyPermChangeRequest, GetBucketInfoResponse, GetKeyInfoResponse,
-    ListBucketsResponseItem, ListKeysResponseItem,
 };
+use crate::{CallFailure, api};
 use maud::{Html, html};
-use serde::de::IgnoredAny;
 use troupe_control::PartitionScope;
 
 /// Whether the permissions table is on a bucket's page or on a key's page. The page's query has the
@@ -53,11 +52,11 @@ impl Side {
 
     /// Returns the column heading, the page path and the lookup endpoint for what the table lists:
     /// keys on a bucket's page, and buckets on a key's page.
-    fn other(self) -> (&'static str, &'static str, &'static str) {
+    fn other(self) -> (&'static str, &'static str, ScopeEntry) {
         if self == Side::Bucket {
-            ("Key", "/key", "GetKeyInfo")
+            ("Key", "/key", api::GetKeyInfo.into())
         } else {
-            ("Bucket", "/bucket", "GetBucketInfo")
+            ("Bucket", "/bucket", api::GetBucketInfo.into())
         }
     }
 }
@@ -69,7 +68,7 @@ pub(super) async fn of_bucket(visit: &Visit<'_>, bucket: &GetBucketInfoResponse)
         permissions: key.permissions,
         prefixes: [key.read_prefix.as_deref(), key.write_prefix.as_deref()],
     });
-    let keys: Vec<ListKeysResponseItem> = visit.api.get("ListKeys", &[]).await.unwrap_or_default();
+    let keys = visit.api.get(api::ListKeys, &[]).await.unwrap_or_default();
     section(
         visit,
         Side::Bucket,
@@ -88,8 +87,11 @@ pub(super) async fn of_key(visit: &Visit<'_>, key: &GetKeyInfoResponse) -> Html 
             bucket.write_prefix.as_deref(),
         ],
     });
-    let buckets: Vec<ListBucketsResponseItem> =
-        visit.api.get("ListBuckets", &[]).await.unwrap_or_default();
+    let buckets = visit
+        .api
+        .get(api::ListBuckets, &[])
+        .await
+        .unwrap_or_default();
     let names = buckets
         .iter()
         .map(|bucket| address(&bucket.global_aliases, &bucket.id));
@@ -108,7 +110,7 @@ fn section<'n>(
             .query
             .url(path, &["id"], &[("page", side.path()), ("other", other)])
     };
-    let may_deny = visit.may("DenyBucketKey");
+    let may_deny = visit.may(api::DenyBucketKey);
     let columns = [(noun, ""), ("Permissions", ""), ("Actions", "end")];
 
     let row = |row: &GrantRow<'_>| {
@@ -147,7 +149,7 @@ fn section<'n>(
         section.card {
             div.heading {
                 h2 { "Access" }
-                @if visit.may("AllowBucketKey") && visit.may(lookup) { (popup(visit, ("Grant or restrict", ""), &action("/grant/allow", ""), &form)) }
+                @if visit.may(api::AllowBucketKey) && visit.may(lookup) { (popup(visit, ("Grant or restrict", ""), &action("/grant/allow", ""), &form)) }
             }
             @if rows.is_empty() {
                 p.hint { @if side == Side::Bucket { "No key has access to this bucket." } @else { "This key has no access to any bucket." } }
@@ -162,29 +164,17 @@ pub(super) async fn allow(visit: &Visit<'_>, form: &Fields) -> Result<Done, Call
     let side = Side::of_form(visit);
     let search = [("search", form.text("other").trim())];
     let other = match side {
-        Side::Bucket => {
-            visit
-                .api
-                .get::<GetKeyInfoResponse>("GetKeyInfo", &search)
-                .await?
-                .access_key_id
-        }
-        Side::Key => {
-            visit
-                .api
-                .get::<GetBucketInfoResponse>("GetBucketInfo", &search)
-                .await?
-                .id
-        }
+        Side::Bucket => visit.api.get(api::GetKeyInfo, &search).await?.access_key_id,
+        Side::Key => visit.api.get(api::GetBucketInfo, &search).await?.id,
     };
-    change(visit, form, "AllowBucketKey", other).await
+    change(visit, form, api::AllowBucketKey, other).await
 }
 
 pub(super) async fn deny(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
     change(
         visit,
         form,
-        "DenyBucketKey",
+        api::DenyBucketKey,
         visit.query.text("other").to_owned(),
     )
     .await
@@ -193,7 +183,7 @@ pub(super) async fn deny(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallF
 async fn change(
     visit: &Visit<'_>,
     form: &Fields,
-    call: &str,
+    call: api::Post<BucketKeyPermChangeRequest, GetBucketInfoResponse>,
     other: String,
 ) -> Result<Done, CallFailure> {
     let side = Side::of_form(visit);
@@ -222,7 +212,7 @@ async fn change(
         whole_bucket,
     };
 
-    visit.api.post::<IgnoredAny>(call, &[], &request).await?;
+    visit.api.post(call, &[], &request).await?;
     Ok(Done::new(
         url(side.path(), &[("id", own)]),
         "Permissions updated.",

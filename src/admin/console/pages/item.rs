@@ -22,7 +22,7 @@ use crate::console::widgets::{
     size, when,
 };
 use crate::dates::rfc3339;
-use crate::endpoint::{READ_ITEMS, WRITE_ITEMS};
+use crate::endpoint::{READ_ITEMS, ScopeEntry, WRITE_ITEMS};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_SECURITY_POLICY};
@@ -156,7 +156,7 @@ async fn read_value(visit: &Visit<'_>) -> Result<(ItemView, Vec<u8>), CallFailur
 /// from the query is taken from `form`. Fails if the session's token lacks `scope`.
 fn address(
     visit: &Visit<'_>,
-    scope: &'static str,
+    scope: ScopeEntry,
     form: &Fields,
 ) -> Result<(Partition, SortKey), CallFailure> {
     let bucket = visit

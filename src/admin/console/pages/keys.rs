@@ -2,7 +2,6 @@
 //! key, and never fetches an existing secret.
 
 use super::grants;
-use crate::CallFailure;
 use crate::console::fields::{Fields, invalid, url};
 use crate::console::frame::Page;
 use crate::console::limits::LIST_BYTES_MAX;
@@ -16,13 +15,13 @@ use crate::model::{
     ApiKeyLimitChanges, ApiKeyLimits, GetKeyInfoResponse, ListKeysResponseItem,
     UpdateKeyRequestBody,
 };
+use crate::{CallFailure, api};
 use maud::{Html, html};
-use serde::de::IgnoredAny;
 use std::num::NonZeroU64;
 use troupe_config::Bytes;
 
 pub(super) async fn list_page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
-    let mut keys: Vec<ListKeysResponseItem> = visit.api.get("ListKeys", &[]).await?;
+    let mut keys = visit.api.get(api::ListKeys, &[]).await?;
     let has_keys = !keys.is_empty();
     let search = visit.query.text("q").trim().to_lowercase();
     keys.retain(|key| {
@@ -60,7 +59,7 @@ pub(super) async fn list_page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     };
 
     let actions = html! {
-        @if visit.may("CreateKey") { (popup(visit, ("New key", "primary"), &url("/key/create", &[]), &key_form("", "", "Create key"))) }
+        @if visit.may(api::CreateKey) { (popup(visit, ("New key", "primary"), &url("/key/create", &[]), &key_form("", "", "Create key"))) }
     };
     Ok(Page {
         actions,
@@ -70,7 +69,7 @@ pub(super) async fn list_page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
 
 pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let id = [("id", visit.query.text("id"))];
-    let key: GetKeyInfoResponse = visit.api.get("GetKeyInfo", &id).await?;
+    let key = visit.api.get(api::GetKeyInfo, &id).await?;
     let grants = grants::of_key(visit, &key).await;
     let limits = key.limits.unwrap_or_default();
 
@@ -89,11 +88,11 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     };
 
     let actions = html! {
-        @if visit.may("UpdateKey") {
+        @if visit.may(api::UpdateKey) {
             (popup(visit, ("Edit name or expiry", ""), &url("/key/update", &id), &key_form(&key.name, key.expiration.as_deref().unwrap_or_default(), "Save")))
             (popup(visit, ("Limits", ""), &url("/key/limits", &id), &limits_form(limits)))
         }
-        @if visit.may("DeleteKey") {
+        @if visit.may(api::DeleteKey) {
             (confirmed(visit, ("Delete", "Delete key"), &url("/key/delete", &id), &html! {
                 p { "Requests with this key will be rejected immediately, including requests in \
                      flight. This cannot be undone." }
@@ -156,7 +155,10 @@ fn request_of(form: &Fields) -> Result<UpdateKeyRequestBody, CallFailure> {
 }
 
 pub(super) async fn create(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
-    let key: GetKeyInfoResponse = visit.api.post("CreateKey", &[], &request_of(form)?).await?;
+    let key = visit
+        .api
+        .post(api::CreateKey, &[], &request_of(form)?)
+        .await?;
     Ok(Done {
         next: url("/key", &[("id", &key.access_key_id)]),
         notice: creation_notice(visit, &key),
@@ -208,7 +210,7 @@ pub(super) async fn update(visit: &Visit<'_>, form: &Fields) -> Result<Done, Cal
     let id = [("id", visit.query.text("id"))];
     visit
         .api
-        .post::<IgnoredAny>("UpdateKey", &id, &request_of(form)?)
+        .post(api::UpdateKey, &id, &request_of(form)?)
         .await?;
     Ok(Done::new(url("/key", &id), "Key updated."))
 }
@@ -231,8 +233,8 @@ pub(super) async fn set_limits(visit: &Visit<'_>, form: &Fields) -> Result<Done,
 
     visit
         .api
-        .post::<IgnoredAny>(
-            "UpdateKey",
+        .post(
+            api::UpdateKey,
             &id,
             &UpdateKeyRequestBody {
                 limits,
@@ -246,7 +248,7 @@ pub(super) async fn set_limits(visit: &Visit<'_>, form: &Fields) -> Result<Done,
 pub(super) async fn delete(visit: &Visit<'_>) -> Result<Done, CallFailure> {
     visit
         .api
-        .get::<()>("DeleteKey", &[("id", visit.query.text("id"))])
+        .post(api::DeleteKey, &[("id", visit.query.text("id"))], &())
         .await?;
     Ok(Done::new(url("/keys", &[]), "Key deleted."))
 }

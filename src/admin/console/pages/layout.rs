@@ -2,7 +2,6 @@
 //! the version history.
 
 use super::overview::{node_state, repairs};
-use crate::CallFailure;
 use crate::console::fields::{Fields, failure, invalid, url};
 use crate::console::frame::{Page, Updates};
 use crate::console::limits::{LIST_BYTES_MAX, SIDE_LIST_BYTES_MAX};
@@ -13,33 +12,27 @@ use crate::console::widgets::{
     or_reason, paged_table, popup, post_form, sentence, short_id, size, stat, with_short_ids,
 };
 use crate::model::{
-    ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, CancelClusterLayoutRequest,
-    ClusterLayoutVersionStatus, GetClusterLayoutHistoryResponse, GetClusterLayoutResponse,
-    GetClusterStatusResponse, LayoutParameterChanges, LocalListWorkersRequest, NodeAssignedRole,
+    ApplyClusterLayoutRequest, CancelClusterLayoutRequest, ClusterLayoutVersionStatus,
+    GetClusterLayoutResponse, LayoutParameterChanges, LocalListWorkersRequest, NodeAssignedRole,
     NodeResp, NodeRoleAction, NodeRoleChange, PreviewClusterLayoutChangesResponse as Preview,
     UpdateClusterLayoutRequest, are_weaker, in_words,
 };
+use crate::{CallFailure, api};
 use actix_web::http::StatusCode;
 use maud::{Html, html};
-use serde::de::IgnoredAny;
 use std::collections::BTreeSet;
 use troupe_base::limits::SHARD_COUNT;
 use troupe_config::Bytes;
 use troupe_control::layout::{LayoutParameters, ZoneRedundancy};
 
-const PREVIEW: &str = "PreviewClusterLayoutChanges";
-
 pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
-    let layout: GetClusterLayoutResponse = visit.api.get("GetClusterLayout", &[]).await?;
-    let status = visit
-        .api
-        .get::<GetClusterStatusResponse>("GetClusterStatus", &[])
-        .await;
+    let layout = visit.api.get(api::GetClusterLayout, &[]).await?;
+    let status = visit.api.get(api::GetClusterStatus, &[]).await;
     let nodes = status.map_or_default(|status| status.nodes);
 
     let is_staged = layout.has_staged();
     let preview = if is_staged {
-        Some(visit.api.get::<Preview>(PREVIEW, &[]).await)
+        Some(preview_staged(visit).await)
     } else {
         None
     };
@@ -73,7 +66,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         .unwrap_or(&layout.parameters)
         .replication_factor;
     let actions = html! {
-        @if visit.may("UpdateClusterLayout") {
+        @if visit.may(api::UpdateClusterLayout) {
             (popup(visit, ("Change replication", ""), &url("/layout/copies", &[]), &html! {
                 (field("Replication factor", "copies", &copies.to_string(), ""))
                 button.primary { "Stage" }
@@ -128,7 +121,7 @@ fn staged(
             }
             @if is_weaker { p.note.warning { "This protects the data less than the current version does." } }
             div.buttons {
-                @if let (Ok(Preview::Success { down_nodes, unserved_partitions, .. }), true) = (preview, visit.may("ApplyClusterLayout")) {
+                @if let (Ok(Preview::Success { down_nodes, unserved_partitions, .. }), true) = (preview, visit.may(api::ApplyClusterLayout)) {
                     (post_form(visit, &url("/layout/apply", &[("version", &version)]), &html! {
                         @if !down_nodes.is_empty() {
                             p.note.warning {
@@ -140,7 +133,7 @@ fn staged(
                         button.primary { "Apply version " (version) }
                     }))
                 }
-                @if visit.may("RevertClusterLayout") {
+                @if visit.may(api::RevertClusterLayout) {
                     (post_form(visit, &url("/layout/revert", &[]), &html! { button { "Discard changes" } }))
                 }
             }
@@ -170,7 +163,7 @@ fn roles(
         .chain(layout.staged_role_changes.iter().map(|change| &change.id))
         .collect();
 
-    let may_stage = visit.may("UpdateClusterLayout");
+    let may_stage = visit.may(api::UpdateClusterLayout);
     let columns = [
         ("Node", ""),
         ("Role", ""),
@@ -267,9 +260,16 @@ fn role_form(
     )
 }
 
+async fn preview_staged(visit: &Visit<'_>) -> Result<Preview, CallFailure> {
+    let no_further_changes = UpdateClusterLayoutRequest::default();
+    visit
+        .api
+        .post(api::PreviewClusterLayoutChanges, &[], &no_further_changes)
+        .await
+}
+
 async fn history(visit: &Visit<'_>) -> Result<Html, CallFailure> {
-    let history: GetClusterLayoutHistoryResponse =
-        visit.api.get("GetClusterLayoutHistory", &[]).await?;
+    let history = visit.api.get(api::GetClusterLayoutHistory, &[]).await?;
 
     let mut in_progress = html! {};
     if history.update_trackers.is_some() {
@@ -277,14 +277,14 @@ async fn history(visit: &Visit<'_>) -> Result<Html, CallFailure> {
             busy_only: true,
             error_only: false,
         };
-        let workers = visit.api.post("ListWorkers", ALL_NODES, &busy).await;
+        let workers = visit.api.post(api::ListWorkers, ALL_NODES, &busy).await;
         let dry_run = CancelClusterLayoutRequest {
             version: history.current_version,
             dry_run: true,
         };
         let cancellation = visit
             .api
-            .post::<ApplyClusterLayoutResponse>("CancelClusterLayout", &[], &dry_run)
+            .post(api::CancelClusterLayout, &[], &dry_run)
             .await;
 
         let version = history.current_version.to_string();
@@ -390,7 +390,7 @@ async fn stage(
 ) -> Result<Done, CallFailure> {
     visit
         .api
-        .post::<IgnoredAny>("UpdateClusterLayout", &[], request)
+        .post(api::UpdateClusterLayout, &[], request)
         .await?;
     Ok(Done::new(
         url("/layout", &[]),
@@ -403,7 +403,7 @@ async fn stage(
 pub(super) async fn apply(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
     let version = version(visit)?;
     if !form.has("allow_down_nodes")
-        && let Preview::Success { down_nodes, .. } = visit.api.get(PREVIEW, &[]).await?
+        && let Preview::Success { down_nodes, .. } = preview_staged(visit).await?
         && !down_nodes.is_empty()
     {
         let advice = "storage nodes of this version are down: start them, or reload the page and confirm \
@@ -412,8 +412,8 @@ pub(super) async fn apply(visit: &Visit<'_>, form: &Fields) -> Result<Done, Call
     }
     visit
         .api
-        .post::<IgnoredAny>(
-            "ApplyClusterLayout",
+        .post(
+            api::ApplyClusterLayout,
             &[],
             &ApplyClusterLayoutRequest { version },
         )
@@ -427,7 +427,7 @@ pub(super) async fn apply(visit: &Visit<'_>, form: &Fields) -> Result<Done, Call
 pub(super) async fn revert(visit: &Visit<'_>) -> Result<Done, CallFailure> {
     visit
         .api
-        .get::<IgnoredAny>("RevertClusterLayout", &[])
+        .post(api::RevertClusterLayout, &[], &Default::default())
         .await?;
     Ok(Done::new(url("/layout", &[]), "Staged changes discarded."))
 }
@@ -439,7 +439,7 @@ pub(super) async fn cancel(visit: &Visit<'_>) -> Result<Done, CallFailure> {
     };
     visit
         .api
-        .post::<IgnoredAny>("CancelClusterLayout", &[], &request)
+        .post(api::CancelClusterLayout, &[], &request)
         .await?;
     Ok(Done::new(
         url("/layout", &[]),

@@ -1,6 +1,5 @@
 //! The Overview page: cluster health, alarms, traffic, nodes, backup and repairs.
 
-use crate::CallFailure;
 use crate::console::frame::{Page, Updates};
 use crate::console::limits::{LIST_BYTES_MAX, SIDE_LIST_BYTES_MAX};
 use crate::console::stored_text::cell;
@@ -13,6 +12,7 @@ use crate::model::{
     AlarmResp, GetClusterHealthResponse, GetClusterStatusResponse, LocalListWorkersRequest,
     MultiResponse, NodeResp, TrafficMinute, TrafficResp, WorkerInfoResp,
 };
+use crate::{CallFailure, api};
 use maud::{Html, html};
 use std::collections::BTreeMap;
 use troupe_base::clock::wall_now;
@@ -20,17 +20,16 @@ use troupe_config::duration;
 use troupe_gateway::metrics::TRAFFIC_MINUTES;
 
 pub(super) async fn page(visit: &Visit<'_>) -> Page {
-    let api = &visit.api;
     let busy = LocalListWorkersRequest {
         busy_only: true,
         error_only: false,
     };
     let (health, status, findings, traffic, workers) = tokio::join!(
-        api.get("GetClusterHealth", &[]),
-        api.get("GetClusterStatus", &[]),
-        api.get("ListAlarms", ALL_NODES),
-        api.get("GetTraffic", ALL_NODES),
-        api.post("ListWorkers", ALL_NODES, &busy),
+        visit.api.get(api::GetClusterHealth, &[]),
+        visit.api.get(api::GetClusterStatus, &[]),
+        visit.api.get(api::ListAlarms, ALL_NODES),
+        visit.api.get(api::GetTraffic, ALL_NODES),
+        visit.api.post(api::ListWorkers, ALL_NODES, &busy),
     );
 
     let body = html! {
