@@ -26,7 +26,6 @@ use troupe_config::{Config, ConsistencySetting, ListenAddr};
 use troupe_control::layout::{Consistency, LayoutParameters};
 use troupe_gateway::edge;
 use troupe_gateway::edge::{BoundSocket, Certificate, ConnectionLimits, Listener};
-use troupe_gateway::metrics::Top;
 use troupe_gateway::watchdog::Beats;
 use troupe_transport::DiskState;
 
@@ -68,7 +67,6 @@ pub(super) struct AdminParts {
     pub(super) data: Arc<dyn StoredData>,
     pub(super) build: Build,
     pub(super) rpc_addr: SocketAddr,
-    pub(super) top: Arc<Top>,
 }
 
 impl AdminServers {
@@ -300,7 +298,6 @@ fn admin_of(config: &Config, parts: AdminParts) -> Admin {
         data,
         build,
         rpc_addr,
-        top,
     } = parts;
     let identity = NodeIdentity {
         node: node.prober.node,
@@ -324,9 +321,9 @@ fn admin_of(config: &Config, parts: AdminParts) -> Admin {
         control: node.engine.control.clone(),
         garage: node.maintenance.garage.clone(),
         activity: Arc::clone(&node.calls.activity),
+        top: Arc::clone(&node.top),
         node,
         data,
-        top,
         identity,
         tokens,
         guesses: Arc::default(),

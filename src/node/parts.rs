@@ -2,11 +2,12 @@
 
 use super::availability::Prober;
 use super::maintenance::Maintenance;
+use super::resources::Resources;
 use super::rpc::Peering;
 use super::salvages::Salvages;
 use super::servers::Certificates;
 use super::variables::Variables;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
@@ -16,7 +17,7 @@ use troupe_base::blocking;
 use troupe_base::clock::monotonic_now;
 use troupe_base::job::{Progress, Stop};
 use troupe_engine::Engine;
-use troupe_gateway::metrics::CallMetrics;
+use troupe_gateway::metrics::{CallMetrics, Top};
 use troupe_store::journalled::NodeStore;
 use troupe_store::lmdb::StoreStats;
 
@@ -39,7 +40,47 @@ pub(super) struct NodeParts {
     pub(super) stop: Stop,
     /// The metrics of clients' requests.
     pub(super) calls: Arc<CallMetrics>,
+    /// The sampler of clients' requests for `troupe top`.
+    pub(super) top: Arc<Top>,
     pub(super) certificates: Certificates,
+}
+
+impl NodeParts {
+    /// Collects the parts, and applies the stored worker variables.
+    pub(super) fn new(
+        dir: &Path,
+        engine: &Engine,
+        resources: &Resources,
+        maintenance: Maintenance,
+        salvages: Salvages,
+        certificates: &Certificates,
+        stop: &Stop,
+    ) -> NodeParts {
+        NodeParts {
+            dir: dir.to_owned(),
+            store: Arc::clone(&resources.committer.store),
+            free_space: Sample::default(),
+            tree: Sample::default(),
+            engine: engine.clone(),
+            peering: resources.rpc.peering(),
+            prober: Prober {
+                node: resources.node,
+                control: engine.control.clone(),
+                shards: engine.shards.clone(),
+                disk: resources.disk.clone(),
+                rpc: resources.rpc.counted.clone(),
+                latest: Progress::default(),
+            },
+            variables: Variables::start(dir, engine.entropy.clone(), maintenance.repairs.clone()),
+            maintenance,
+            salvages,
+            is_open: Arc::default(),
+            stop: stop.clone(),
+            calls: Arc::default(),
+            top: Arc::default(),
+            certificates: certificates.clone(),
+        }
+    }
 }
 
 /// How long `Sample::refresh` waits for a new reading. After this time, reports show the previous

@@ -1,6 +1,8 @@
 //! Runs the servers of a node. If one of them fails, the node stops.
 
 use super::availability::Prober;
+use super::parts::NodeParts;
+use super::resources::Resources;
 use super::{NodeError, StopSignals};
 use actix_web::dev::Server;
 use std::cell::RefCell;
@@ -18,7 +20,8 @@ use troupe_base::blocking;
 use troupe_base::limits::SHARD_COUNT;
 use troupe_config::{Config, ListenAddr, TlsFiles};
 use troupe_control::Readiness;
-use troupe_gateway::edge::{AcceptGate, Certificate};
+use troupe_gateway::edge::{AcceptGate, Certificate, ConnectionLimits};
+use troupe_gateway::http::server::{self, K2vParts, K2vStop};
 
 /// How long the K2V port stays closed at startup while requests cannot be served. After this time
 /// the port opens anyway, and clients get an error that gives the reason.
@@ -53,24 +56,74 @@ pub(super) struct K2vPort {
     opening: Option<JoinHandle<()>>,
 }
 
-pub(super) struct UnopenedPort {
-    pub(super) server: Server,
-    pub(super) gate: AcceptGate,
+/// The K2V server after its address has been bound. Clients can connect only after
+/// [`K2vPort::open`].
+pub(super) struct ReservedK2vPort {
+    /// The bound address, or `None` for a Unix socket.
+    pub(super) addr: Option<SocketAddr>,
+    pub(super) port: K2vPort,
+    pub(super) stop: K2vStop,
+}
+
+struct UnopenedPort {
+    server: Server,
+    gate: AcceptGate,
     /// The message to log when the port opens.
-    pub(super) line: String,
+    line: String,
     /// The flag to set when the port opens.
-    pub(super) is_open: Arc<AtomicBool>,
-    pub(super) failures: UnboundedSender<NodeError>,
+    is_open: Arc<AtomicBool>,
+    failures: UnboundedSender<NodeError>,
+}
+
+impl ReservedK2vPort {
+    pub(super) fn bind(
+        config: &Config,
+        listen_addr: &ListenAddr,
+        connection_limits: ConnectionLimits,
+        node: &NodeParts,
+        resources: &Resources,
+    ) -> Result<ReservedK2vPort, NodeError> {
+        let disk = resources.disk.clone();
+        let parts = K2vParts {
+            replicas: node.engine.replicas.clone(),
+            control: node.engine.control.clone(),
+            is_disk_stuck: Arc::new(move || disk.is_stuck()),
+            capacity: connection_limits.k2v(),
+            beats: resources.beats.clone(),
+            metrics: Arc::clone(&node.calls),
+            top: Arc::clone(&node.top),
+            certificate: node.certificates.k2v.clone(),
+        };
+        let k2v = server::bind(listen_addr, config, parts).map_err(|source| NodeError::Bind {
+            what: "K2V API",
+            addr: listen_addr.to_string(),
+            source,
+        })?;
+
+        let addr = k2v.addrs.first().copied();
+        let addr_text = addr.map_or_else(|| listen_addr.to_string(), |addr| addr.to_string());
+        let unopened = UnopenedPort {
+            server: k2v.server,
+            gate: k2v.gate,
+            line: format!(
+                "node {} started: K2V API on {addr_text}, RPC on {}",
+                resources.node, resources.rpc.addr
+            ),
+            is_open: Arc::clone(&node.is_open),
+            failures: resources.failures.clone(),
+        };
+        Ok(ReservedK2vPort {
+            addr,
+            port: K2vPort {
+                closed: Rc::new(RefCell::new(Some(unopened))),
+                opening: None,
+            },
+            stop: k2v.stop,
+        })
+    }
 }
 
 impl K2vPort {
-    pub(super) fn new(closed: UnopenedPort) -> K2vPort {
-        K2vPort {
-            closed: Rc::new(RefCell::new(Some(closed))),
-            opening: None,
-        }
-    }
-
     /// Opens the K2V port immediately if the node needs no other node to serve. Otherwise spawns a
     /// task that opens the port once requests can be served, or after a timeout.
     pub(super) fn open(&mut self, prober: Prober) {
