@@ -392,10 +392,11 @@ fn keys_of(snapshot: &ControlSnapshot, bucket: &Bucket) -> Vec<GetBucketInfoKey>
     .collect()
 }
 
+/// Returns the local aliases that `key` has for `bucket`.
 pub(super) fn local_aliases(bucket: &Bucket, key: KeyId) -> Vec<String> {
-    let own = bucket
-        .local_aliases
-        .iter()
-        .filter(|(owner, _)| *owner == key);
+    // The list is sorted. Scanning it for each of the bucket's keys would take quadratic time.
+    let all = &bucket.local_aliases;
+    let start = all.partition_point(|(owner, _)| *owner < key);
+    let own = all[start..].iter().take_while(|(owner, _)| *owner == key);
     own.map(|(_, alias)| alias.to_string()).collect()
 }

@@ -202,6 +202,28 @@ async fn a_bucket_can_be_created_with_only_a_local_alias() {
 }
 
 #[actix_rt::test]
+async fn each_key_of_a_bucket_is_listed_with_its_own_local_aliases() {
+    let api = Api::on_socket().await;
+    let id = bucket(&api, "photos").await;
+    for name in ["ann", "bob", "eve"] {
+        let key_id = key(&api, name).await;
+        for alias in [format!("old-{name}"), format!("new-{name}")] {
+            let local = json!({ "bucketId": id, "localAlias": alias, "accessKeyId": key_id });
+            api.post("/v2/AddBucketAlias", local).await;
+        }
+    }
+
+    let info = api.get("/v2/GetBucketInfo?globalAlias=photos").await;
+    let keys = info["keys"].as_array().unwrap();
+    assert_eq!(keys.len(), 3);
+    for key in keys {
+        let name = key["name"].as_str().unwrap();
+        let own = json!([format!("new-{name}"), format!("old-{name}")]);
+        assert_eq!(key["bucketLocalAliases"], own);
+    }
+}
+
+#[actix_rt::test]
 async fn cors_rules_are_set_in_either_spelling_and_checked() {
     let api = Api::on_socket().await;
     let path = format!("/v2/UpdateBucket?id={}", bucket(&api, "photos").await);
