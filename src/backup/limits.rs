@@ -80,6 +80,10 @@ pub(crate) const DOWNLOADS_MAX: usize = 8;
 /// uploads of change objects.
 pub(crate) const LOOKUPS_MAX: usize = 32;
 
+/// The maximum number of lookups and reads of fingerprints that a whole scan has in flight. Each
+/// needs a file descriptor. Further requests wait.
+pub(crate) const SCAN_LOOKUPS_MAX: usize = 8 * LOOKUPS_MAX;
+
 /// The maximum size of the changes that a restore sorts in memory. If exceeded, the changes spill
 /// to a temporary file.
 pub(crate) const SORT_BYTES_MAX: usize = if cfg!(test) { 2 << 10 } else { 24 << 20 };

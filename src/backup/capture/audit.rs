@@ -10,7 +10,7 @@
 use crate::error::BackupError;
 use crate::limits::{
     AUDIT_BYTES_PER_SECOND, AUDIT_DAYS, AUDIT_SCAN_BYTES, DOWNLOADS_MAX, HEARTBEAT, LOOKUPS_MAX,
-    VERIFICATION_INTERVAL,
+    SCAN_LOOKUPS_MAX, VERIFICATION_INTERVAL,
 };
 use crate::repository::Repository;
 use crate::repository::names::{Manifest, Name, ObjectId};
@@ -30,6 +30,7 @@ use tokio::time::{Instant, sleep};
 pub(super) struct ChunkAudit<'a> {
     repository: &'a Repository,
     bytes_read: Cell<u64>,
+    lookups: Semaphore,
     downloads: Semaphore,
     /// The chunks that were found damaged, so that the scan does not reuse them later.
     damaged: RefCell<BTreeSet<ObjectId>>,
@@ -40,6 +41,7 @@ impl<'a> ChunkAudit<'a> {
         ChunkAudit {
             repository,
             bytes_read: Cell::new(0),
+            lookups: Semaphore::new(SCAN_LOOKUPS_MAX),
             downloads: Semaphore::new(DOWNLOADS_MAX),
             damaged: RefCell::default(),
         }
@@ -49,7 +51,7 @@ impl<'a> ChunkAudit<'a> {
     /// of the scan.
     pub(super) async fn is_reusable(&self, id: ObjectId, day: u64) -> Result<bool, BackupError> {
         let name = Name::Items(id);
-        if self.damaged.borrow().contains(&id) || !self.repository.has(name).await? {
+        if self.damaged.borrow().contains(&id) || !self.limited(self.repository.has(name)).await? {
             return Ok(false);
         }
 
@@ -78,6 +80,12 @@ impl<'a> ChunkAudit<'a> {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Runs a small request to the repository, of which a scan has a bounded number in flight.
+    pub(super) async fn limited<T>(&self, request: impl Future<Output = T>) -> T {
+        let _permit = self.lookups.acquire().await;
+        request.await
     }
 
     /// Returns whether all of `ids` are [reusable](Self::is_reusable).

@@ -206,7 +206,8 @@ impl<'a> ChunkStore<'a> {
             chunks: chunks.iter().map(StoredChunk::top_layer).collect(),
             others: lists,
         };
-        let others = chunks.iter().flat_map(StoredChunk::other_objects);
+        // The halves of a chunk that was split share their bases.
+        let others: BTreeSet<_> = chunks.iter().flat_map(StoredChunk::other_objects).collect();
         baseline.others.extend(others);
 
         chunks.retain(|chunk| !chunk.anchors.is_empty());
@@ -296,7 +297,9 @@ impl<'a> ChunkStore<'a> {
 
     async fn read_fingerprints(&self, id: ObjectId) -> Result<Option<Fingerprints>, BackupError> {
         let name = Name::Items(fingerprints_id(id));
-        self.repository.get_if_readable(name).await
+        self.audit
+            .limited(self.repository.get_if_readable(name))
+            .await
     }
 
     async fn put_layer(&self, id: ObjectId, layer: &Layer) -> Result<(), BackupError> {

@@ -376,8 +376,7 @@ impl<'a> BackupRun<'a> {
 
         // A continuous backup writes no deltas, because they would keep deleted values in its
         // repository for longer.
-        let writes_deltas =
-            self.shipper.is_none() && has_deltas(cluster.ask(Request::ActiveFormat).await?);
+        let writes_deltas = self.shipper.is_none() && has_deltas(cluster.active_format().await?);
         let parents = if writes_deltas {
             find_parents(leases.repository, &buckets).await?
         } else {

@@ -14,6 +14,7 @@ use request::{BackupRequest, Description, ItemsPage, Keys, ListedPartition, Requ
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
 use tokio::time::{Instant, sleep, timeout};
+use troupe_base::format::FormatVersion;
 use troupe_base::ids::{BucketId, NodeId, PartitionKey, SortKey};
 use troupe_base::limits::PAGE_ITEMS_MAX;
 
@@ -56,6 +57,16 @@ impl<'a> Cluster<'a> {
 
     pub(crate) async fn describe(self, with_secrets: bool) -> Result<Description, BackupError> {
         self.ask(Request::Describe { with_secrets }).await
+    }
+
+    /// Returns the cluster's active format version.
+    pub(crate) async fn active_format(self) -> Result<FormatVersion, BackupError> {
+        match self.ask(Request::ActiveFormat).await {
+            Err(error @ BackupError::Unavailable(_)) => Err(error),
+            // A node of the first release rejects this request. Any other cause of the error also
+            // fails the next request.
+            format => Ok(format.unwrap_or(FormatVersion::FIRST)),
+        }
     }
 
     /// Records `number` for `run` in the cluster. Returns whether a write quorum has stored it.
