@@ -182,6 +182,7 @@ mod item;
 mod json;
 pub mod limits;
 mod lock;
+mod lock_waiters;
 mod nonce;
 mod op;
 mod outage;

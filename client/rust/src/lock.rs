@@ -10,11 +10,12 @@ use crate::error::{Error, InvalidArgument, InvalidResponse};
 use crate::expiry::Expiry;
 use crate::future::CallFuture;
 use crate::limits;
+use crate::lock_waiters::Waiter;
 use crate::nonce::nonce;
 use crate::op::{Op, OpResult};
 use crate::outage::{Reporter, Wait};
 use crate::partition::Partition;
-use crate::token::ETag;
+use crate::token::{CausalityToken, ETag};
 use crate::transact::written;
 
 /// A distributed lock, which at most one client holds at a time. The lock becomes free when its
@@ -103,6 +104,10 @@ impl Lock {
 
     async fn claim(&self, wait: Duration) -> Result<Option<HeldLock>, Error> {
         let started = Instant::now();
+        let Partition { bucket, key } = &self.partition;
+        let id = (Arc::clone(&bucket.name), Arc::clone(key), self.name.clone());
+        let waiter = bucket.client.lock_waiters().join(id);
+
         loop {
             let claim = Op::set(&self.name, nonce())
                 .if_absent()
@@ -118,15 +123,9 @@ impl Lock {
                     }
                 }
                 Err(Error::PreconditionFailed(refusal)) if !refusal.failed.is_empty() => {
-                    // The poll returns when the lock is released or its lease expires. If the poll
-                    // fails temporarily, the next attempt to acquire the lock waits for the cluster
-                    // to recover.
-                    let token = &refusal.failed[0].token;
-                    let poll = self
-                        .partition
-                        .poll(&self.name, token, limits::WATCH_POLL_TIMEOUT);
+                    let chance = self.await_chance(&waiter, &refusal.failed[0].token);
                     if let Ok(Err(error)) =
-                        timeout(wait.saturating_sub(started.elapsed()), poll).await
+                        timeout(wait.saturating_sub(started.elapsed()), chance).await
                         && !error.is_transient()
                     {
                         return Err(error);
@@ -139,6 +138,24 @@ impl Lock {
                 return Ok(None);
             }
         }
+    }
+
+    /// Waits until another attempt to acquire the lock is worthwhile.
+    ///
+    /// The first waiter polls until the lock is released or its lease expires. If the poll fails
+    /// temporarily, the next attempt to acquire the lock waits for the cluster to recover.
+    ///
+    /// The other waiters wait for their turn, but no longer than a poll would take, so that a first
+    /// waiter whose future is no longer polled cannot keep them from a free lock.
+    async fn await_chance(&self, waiter: &Waiter<'_>, token: &CausalityToken) -> Result<(), Error> {
+        if waiter.is_first() {
+            self.partition
+                .poll(&self.name, token, limits::WATCH_POLL_TIMEOUT)
+                .await?;
+        } else {
+            _ = timeout(limits::WATCH_POLL_TIMEOUT, waiter.turn()).await;
+        }
+        Ok(())
     }
 
     fn held(&self, claim: &OpResult, since: Clocks) -> Result<HeldLock, InvalidResponse> {

@@ -8,6 +8,7 @@ use crate::endpoint_pool::EndpointPool;
 use crate::error::{Error, InvalidArgument};
 use crate::http_client::{Connecting, HttpClient, Roots};
 use crate::limits;
+use crate::lock_waiters::LockWaiters;
 use crate::retry::RetryPolicy;
 use crate::setting::cleaned;
 use crate::sign::Signer;
@@ -363,6 +364,7 @@ impl ClientBuilder {
                 progress: super::deadline::QueueProgress::new(),
                 pipelines: Pipelines::new(self.pipelining),
                 cancellations: Cancellations::default(),
+                lock_waiters: LockWaiters::default(),
                 was_answered: AtomicBool::new(false),
                 has_seen_etag: AtomicBool::new(false),
                 signing_clock: Clock::default(),

@@ -25,6 +25,7 @@ use crate::future::CallFuture;
 use crate::gzip::GZIP;
 use crate::http_client::HttpClient;
 use crate::limits;
+use crate::lock_waiters::LockWaiters;
 use crate::retry::RetryPolicy;
 use crate::sign::{Signer, ToSign};
 use crate::take::Cancellations;
@@ -57,6 +58,7 @@ struct Inner {
     progress: deadline::QueueProgress,
     pipelines: pipeline::Pipelines,
     cancellations: Cancellations,
+    lock_waiters: LockWaiters,
     request_timeout: Duration,
     response_bytes_max: usize,
     retry: RetryPolicy,
@@ -99,6 +101,7 @@ impl K2vClient {
             progress: deadline::QueueProgress::new(),
             pipelines: inner.pipelines.with_same_mode(),
             cancellations: Cancellations::default(),
+            lock_waiters: LockWaiters::default(),
             request_timeout: inner.request_timeout,
             response_bytes_max: inner.response_bytes_max,
             retry: inner.retry.clone(),
@@ -175,6 +178,10 @@ impl K2vClient {
 
     pub(crate) fn cancellations(&self) -> &Cancellations {
         &self.inner.cancellations
+    }
+
+    pub(crate) fn lock_waiters(&self) -> &LockWaiters {
+        &self.inner.lock_waiters
     }
 
     pub(crate) fn retry_policy(&self) -> &RetryPolicy {
