@@ -16,12 +16,12 @@ use troupe_base::limits::{
 use troupe_base::request_context::for_tenant;
 use troupe_base::tenant::Tenant;
 use troupe_causality::{Context, Expiry, Value};
-use troupe_in_memory_cluster::{Cluster, partition, texts};
+use troupe_in_memory_cluster::{Cluster, partition, texts, until};
 use troupe_quorum::message::transaction::{
     Idempotency, ItemAction, ItemOperation, JobKey, OperationResult, RequestResult, RequeueReason,
     TakeKind, TakeQuery, Transaction, TransactionBody,
 };
-use troupe_shard::{Condition, FailureReason, Quota, ShardLimits, WriteError};
+use troupe_shard::{Condition, FailureReason, Quota, ShardLimits, ValueCopy, WriteError};
 use troupe_store::idempotency::{self, IdempotencyState, TransactionId};
 use troupe_store::range::KeyRange;
 use troupe_transactions::idempotency::keep_purging;
@@ -241,6 +241,17 @@ fn a_touch_keeps_all_siblings_a_set_replaces_them_and_neither_a_touch_nor_a_dele
 #[test]
 fn a_large_value_that_is_touched_or_leased_is_sent_only_to_a_replica_that_lacks_it() {
     simulate(3, async |cluster| {
+        // A new cluster starts with the oldest format version, in which values are always sent.
+        let format = |at: usize| cluster.nodes[at].control.snapshot().format.active;
+        until(|| {
+            cluster
+                .leaders()
+                .into_iter()
+                .map(format)
+                .all(ValueCopy::may_be_omitted)
+        })
+        .await;
+
         let text = "v".repeat(2 * SENT_COPY_BYTES_MAX);
         let leader = cluster.leaders()[0];
         let expiry = Expiry::at_ms(wall_now().0 + 500_000);
@@ -272,10 +283,11 @@ fn a_large_value_that_is_touched_or_leased_is_sent_only_to_a_replica_that_lacks_
         assert_eq!(values_sent(TransactionBody::Operations(vec![set])).await, 2);
         assert_eq!(values_sent(touch()).await, 0);
 
-        // Neither the acceptor nor the third replica has the value that is touched.
+        // Only the leader has the value that is touched. The acceptor cannot restore the offer, gets
+        // it in full, and responds with its old value. Both peers are then sent the new value.
         let context = cluster.held_of(leader, "pk", "k").token_context();
         cluster.write_only_at(leader, "k", context, &text).await;
-        assert_eq!(values_sent(touch()).await, 2);
+        assert_eq!(values_sent(touch()).await, 4);
 
         let job = ItemAction::Enqueue {
             value: value(&text),
