@@ -8,7 +8,6 @@
 //! front of a [`tree`]. In a node, the journal is a file and the tree is [`lmdb`]. Tests and the
 //! simulator replace both with the fakes in `tests/support/fakes`.
 
-mod checksum;
 pub mod committer;
 mod deleted_runs;
 mod digest;

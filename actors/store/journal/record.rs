@@ -17,7 +17,6 @@
 //! `environment`, `opening`, `sequence` and `durable`.
 
 use super::{Lsn, SECTOR_BYTES};
-use crate::checksum::crc32c;
 use crate::rows::{Keyspace, RowChange};
 use std::ops::Range;
 
@@ -80,7 +79,7 @@ pub(super) fn may_begin(sector: &[u8], environment: u64) -> bool {
 /// Verifies the length and the checksums of an unpadded record.
 pub(crate) fn is_intact(record: &[u8]) -> bool {
     RecordHead::decode(record).is_some_and(|head| head.bytes() == record.len())
-        && record[CHECKSUM] == crc32c(&record[CHECKSUM.end..]).to_be_bytes()
+        && record[CHECKSUM] == crc32c::crc32c(&record[CHECKSUM.end..]).to_be_bytes()
         && record[SECOND_CHECKSUM] == crc32fast::hash(&record[SECOND_CHECKSUM.end..]).to_be_bytes()
 }
 
@@ -137,7 +136,7 @@ impl RecordBuilder {
         }
         let sum = crc32fast::hash(&self.0[SECOND_CHECKSUM.end..]);
         self.0[SECOND_CHECKSUM].copy_from_slice(&sum.to_be_bytes());
-        let sum = crc32c(&self.0[CHECKSUM.end..]);
+        let sum = crc32c::crc32c(&self.0[CHECKSUM.end..]);
         self.0[CHECKSUM].copy_from_slice(&sum.to_be_bytes());
         let padded = self.padded_bytes();
         self.0.resize(padded, 0);

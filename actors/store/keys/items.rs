@@ -14,7 +14,6 @@
 //! rest of the row, so a row under the wrong key counts as damaged.
 
 use super::raw_bounds;
-use crate::checksum::{crc32c, crc32c_append};
 use crate::range::KeyRange;
 use crate::{SequenceNumber, StoreError, StoredItem};
 use bytes::Bytes;
@@ -56,7 +55,7 @@ impl ItemRow {
         item.encode_into(&mut row[ITEM_AT..]);
         row[0] = INLINE;
         row[CHANGED_AT..ITEM_AT].copy_from_slice(&changed.0.to_be_bytes());
-        let key = crc32c_append(crc32c(&partition.0), sort_key.as_str().as_bytes());
+        let key = crc32c::crc32c_append(crc32c::crc32c(&partition.0), sort_key.as_str().as_bytes());
         let checksum = checksum(key, &row);
         row[CHECKSUM_AT..CHANGED_AT].copy_from_slice(&checksum.to_be_bytes());
         ItemRow(Bytes::from(row))
@@ -107,7 +106,7 @@ pub(crate) fn encode_out_of_line(
         place[..4].copy_from_slice(&reference.sibling.to_be_bytes());
         place[4..].copy_from_slice(&reference.checksum.to_be_bytes());
     }
-    let checksum = checksum(crc32c(key), &row);
+    let checksum = checksum(crc32c::crc32c(key), &row);
     row[CHECKSUM_AT..CHANGED_AT].copy_from_slice(&checksum.to_be_bytes());
     row
 }
@@ -123,7 +122,7 @@ pub(crate) fn decode<'r>(
     row: &'r [u8],
 ) -> Result<(StoredItem<'r>, Vec<OutOfLineValue>), StoreError> {
     let is_intact = row.len() > ITEM_AT
-        && row[CHECKSUM_AT..CHANGED_AT] == checksum(crc32c(key), row).to_be_bytes();
+        && row[CHECKSUM_AT..CHANGED_AT] == checksum(crc32c::crc32c(key), row).to_be_bytes();
     let parts = if is_intact { split(row) } else { None };
     let (references, item) = parts.ok_or_else(|| corrupt(key))?;
     let item = Item::decode(item).ok_or_else(|| corrupt(key))?;
@@ -179,7 +178,10 @@ pub(crate) fn corrupt(key: &[u8]) -> StoreError {
 /// Computes an item row's checksum, which covers the row's key and all of `row` except the checksum
 /// field. `key` is the CRC32C of the row's key. `row` must be at least as long as its header.
 fn checksum(key: u32, row: &[u8]) -> u32 {
-    crc32c_append(crc32c_append(key, &row[..CHECKSUM_AT]), &row[CHANGED_AT..])
+    crc32c::crc32c_append(
+        crc32c::crc32c_append(key, &row[..CHECKSUM_AT]),
+        &row[CHANGED_AT..],
+    )
 }
 
 fn changed(row: &[u8]) -> u64 {

@@ -11,7 +11,6 @@
 //! The metadata row has a checksum because disk damage could otherwise advance the shard clock, and
 //! the replica would then treat writes that it has never seen as overwritten.
 
-use crate::checksum::{crc32c, crc32c_append};
 use crate::{Epoch, SequenceNumber, ShardMeta, ShardState};
 use serde::{Deserialize, Serialize};
 use troupe_base::ids::{ShardIndex, WriterId};
@@ -85,7 +84,7 @@ pub(crate) fn encode(shard: ShardIndex, meta: &ShardMeta) -> Vec<u8> {
 }
 
 fn checksum(shard: ShardIndex, body: &[u8]) -> u32 {
-    crc32c_append(crc32c(&key(shard)), body)
+    crc32c::crc32c_append(crc32c::crc32c(&key(shard)), body)
 }
 
 /// Decodes a shard's metadata from a row that [`encode`] produced. Returns `None` if the row is

@@ -7,7 +7,6 @@
 //! from its row.
 
 use super::StoreError;
-use super::checksum::crc32c;
 use super::keys::items::{self, OutOfLineValue};
 use super::keys::values;
 use super::rows::{Keyspace, RowView, reported};
@@ -83,7 +82,7 @@ pub(crate) fn split<'w>(
                 Some((_, checksum)) => *checksum,
                 None => {
                     split.values.push((values::key(key, dot), Some(bytes)));
-                    crc32c(bytes)
+                    crc32c::crc32c(bytes)
                 }
             };
             kept.push(dot);
@@ -138,7 +137,7 @@ pub(crate) fn load_values<'v>(
             continue;
         };
         let row = view.row(Keyspace::Values, &values::key(key, dot))?;
-        let intact = row.filter(|bytes| crc32c(bytes) == *checksum);
+        let intact = row.filter(|bytes| crc32c::crc32c(bytes) == *checksum);
         let (place, bytes) = value
             .bytes_mut()
             .zip(intact)
