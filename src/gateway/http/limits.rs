@@ -176,6 +176,13 @@ pub(crate) const WATCH_SENT_ITEMS: usize = 1024;
 /// block the worker thread for too long. Both are sent uncompressed within the gzip stream.
 pub(crate) const WATCH_COMPRESSED_BYTES: std::ops::RangeInclusive<usize> = 1024..=1 << 20;
 
+/// The size of the sample by which a long chunk of a watch is judged to be compressible, in bytes.
+pub(crate) const WATCH_SAMPLE_BYTES: usize = 4096;
+
+/// A long chunk of a watch is sent uncompressed if its sample does not shrink below this percentage.
+/// Random bytes in base64 shrink to 75 %.
+pub(crate) const WATCH_SAMPLE_PERCENT_MAX: usize = 73;
+
 /// The deflate level for the chunks of a watch. It is low, because a worker thread compresses each
 /// chunk separately for each client.
 pub(crate) const WATCH_COMPRESSION_LEVEL: u32 = 2;

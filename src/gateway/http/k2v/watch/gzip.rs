@@ -5,7 +5,9 @@
 //! the items of one partition. A writer therefore cannot use lengths to test guesses about values in
 //! other partitions or in earlier events.
 
-use crate::http::limits::{WATCH_COMPRESSED_BYTES, WATCH_COMPRESSION_LEVEL};
+use crate::http::limits::{
+    WATCH_COMPRESSED_BYTES, WATCH_COMPRESSION_LEVEL, WATCH_SAMPLE_BYTES, WATCH_SAMPLE_PERCENT_MAX,
+};
 use actix_http::header::from_comma_delimited;
 use actix_web::http::header::{ACCEPT_ENCODING, AcceptEncoding, Encoding, HeaderMap, USER_AGENT};
 use flate2::write::DeflateEncoder;
@@ -44,11 +46,8 @@ impl Gzip {
         self.checksum.update(chunk);
         self.owes_flush = chunk.len() >= *WATCH_COMPRESSED_BYTES.start();
 
-        if WATCH_COMPRESSED_BYTES.contains(&chunk.len()) {
-            let mut encoder = DeflateEncoder::new(out, Compression::new(WATCH_COMPRESSION_LEVEL));
-            let flushed = encoder.write_all(chunk).and_then(|()| encoder.flush());
-            flushed.expect("a vector accepts all bytes");
-            return std::mem::take(encoder.get_mut());
+        if is_worth_compressing(chunk) {
+            return deflate(out, chunk);
         }
 
         // Go's decoder, and so Caddy, passes data on only after an empty block.
@@ -81,6 +80,29 @@ impl Gzip {
     }
 }
 
+/// Returns whether `chunk` should be compressed. A long chunk is judged by a sample from its middle.
+/// Compressing encrypted or compressed values is very slow, and saves only the quarter that base64
+/// has added.
+fn is_worth_compressing(chunk: &[u8]) -> bool {
+    if !WATCH_COMPRESSED_BYTES.contains(&chunk.len()) {
+        return false;
+    }
+    if chunk.len() < 8 * WATCH_SAMPLE_BYTES {
+        return true;
+    }
+
+    let sample = &chunk[chunk.len() / 2..][..WATCH_SAMPLE_BYTES];
+    100 * deflate(Vec::new(), sample).len() < WATCH_SAMPLE_PERCENT_MAX * sample.len()
+}
+
+/// Appends the compressed blocks of `chunk` to `out`, and flushes them.
+fn deflate(out: Vec<u8>, chunk: &[u8]) -> Vec<u8> {
+    let mut encoder = DeflateEncoder::new(out, Compression::new(WATCH_COMPRESSION_LEVEL));
+    let flushed = encoder.write_all(chunk).and_then(|()| encoder.flush());
+    flushed.expect("a vector accepts all bytes");
+    std::mem::take(encoder.get_mut())
+}
+
 /// Appends an uncompressed block (RFC 1951, section 3.2.4) of at most `u16::MAX` bytes.
 fn push_stored_block(out: &mut Vec<u8>, block: &[u8], is_last: bool) {
     let length = u16::try_from(block.len()).expect("the caller has split its chunk");
@@ -94,6 +116,7 @@ fn push_stored_block(out: &mut Vec<u8>, block: &[u8], is_last: bool) {
 mod tests {
     use super::*;
     use actix_web::http::header::HeaderValue;
+    use base64::prelude::*;
     use flate2::write::GzDecoder;
 
     #[test]
@@ -117,6 +140,13 @@ mod tests {
         }
         decoder.write_all(&gzip.finish()).unwrap();
         assert!(decoder.finish().unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_long_chunk_of_incompressible_values_is_sent_uncompressed() {
+        let value: Vec<u8> = (0..100_000).map(|_| rand::random()).collect();
+        let chunk = BASE64_STANDARD.encode(value).into_bytes();
+        assert!(Gzip::default().encode(&chunk).len() > chunk.len());
     }
 
     #[test]
