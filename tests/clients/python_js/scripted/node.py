@@ -1,6 +1,8 @@
 """The fake nodes of one test run. They serve a `Store` over HTTP, inject faults, and record all attempts."""
 
+import base64
 import calendar
+import io
 import json
 import math
 from collections.abc import Callable, Generator, Iterable
@@ -47,6 +49,19 @@ STREAM |= {key: item_event(key) for key in "bcde"}
 WATCHED = ["reset new", "a", "ready", "b", "c", "d", "e"]
 
 
+def parse_body(body: str) -> object:
+    """Parses a JSON body. Values that are attached to a transaction take the place of their lengths, in base64."""
+    text, separator, attached = body.partition("\0")
+    parsed = json.loads(text)
+    if separator:
+        values = io.BytesIO(attached.encode())
+        for operation in parsed["ops"]:
+            for action in ("set", "enqueue"):
+                if isinstance(operation.get(action), int):
+                    operation[action] = base64.b64encode(values.read(operation[action])).decode()
+    return parsed
+
+
 class Request:
     def __init__(self, text: str):
         head, _, self.body = text.partition("\r\n\r\n")
@@ -56,7 +71,7 @@ class Request:
         self.partition = path[len("/b/") :]
         self.query = dict(parse_qsl(query, keep_blank_values=True))
         self.headers = {name.lower(): value for name, _, value in (line.partition(": ") for line in lines)}
-        self.json = json.loads(self.body) if self.method == "POST" else None
+        self.json = parse_body(self.body) if self.method == "POST" else None
         self.id = self.json.pop("id", None) if isinstance(self.json, dict) else self.query.pop("id", None)
         self.kind = next((action for action in ACTIONS if action in self.query), None) or self._plain_kind()
 
