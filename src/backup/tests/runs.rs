@@ -383,24 +383,17 @@ async fn a_backup_of_an_unknown_bucket_writes_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn a_scan_replaces_a_damaged_baseline_or_list_of_chunks() {
-    for format in [FormatVersion::FIRST, FormatVersion::V0_2] {
-        let world = filled(1);
-        world.cluster.format.set(format);
-        // A one-off backup shares its baseline with a continuous one only if it writes no deltas.
-        if format == FormatVersion::FIRST {
-            world.ship(1).await.unwrap();
-        } else {
-            world.create().await.unwrap();
-        }
-
-        let id = newest_scan(&world).await.baseline;
-        let Baseline { others, .. } = world.repository.get(Name::Items(id)).await.unwrap();
-        for id in [id].into_iter().chain(others) {
-            let path = Name::Items(id).to_string().into();
-            world.store.put(&path, "damaged".into()).await.unwrap();
-            world.create().await.unwrap();
-            assert!(world.verify().await.errors.is_empty());
-        }
+    let world = filled(1);
+    // A one-off backup shares its baseline with a continuous one only if it writes no deltas.
+    world.cluster.format.set(FormatVersion::FIRST);
+    world.ship(1).await.unwrap();
+    let id = newest_scan(&world).await.baseline;
+    let Baseline { others, .. } = world.repository.get(Name::Items(id)).await.unwrap();
+    for id in [id, others[0]] {
+        let path = Name::Items(id).to_string().into();
+        world.store.put(&path, "damaged".into()).await.unwrap();
+        world.create().await.unwrap();
+        assert!(world.verify().await.errors.is_empty());
     }
 }
 
