@@ -117,7 +117,7 @@ async fn read_quorum(
                     pending.push(Box::pin(async move { state_event(node, vote.await) }));
                 }
                 Effect::AskHash(node) => {
-                    pending.push(Box::pin(remote_hash(router, node, key, bytes_max)))
+                    pending.push(Box::pin(remote_hash(router, node, key, bytes_max)));
                 }
                 Effect::Hedge => pending.push(Box::pin(async move {
                     tokio::time::sleep(hedge_delay).await;

@@ -22,7 +22,10 @@ const GATEWAY: usize = 3;
 async fn fill(cluster: &Cluster, count: usize) -> Vec<String> {
     let keys: Vec<String> = (0..count).map(|number| format!("{number:03}")).collect();
     for key in &keys {
-        cluster.write(0, key, Context::empty(), key).await.unwrap();
+        cluster
+            .write(0, key, Context::empty(), key)
+            .await
+            .expect("all replicas work");
         until(|| (0..3).all(|at| cluster.held(at, key) == [key.as_str()])).await;
     }
     keys
@@ -32,7 +35,7 @@ async fn read(cluster: &Cluster, at: usize, sort_key: &str) -> Result<Vec<String
     let pk = partition("pk");
     let key = ItemKey {
         partition: pk.hash,
-        sort_key: SortKey::new(sort_key).unwrap(),
+        sort_key: SortKey::new(sort_key).expect("it is short"),
     };
     let replicas = &cluster.nodes[at].replicas;
     let read = replicas.read_item(&pk, &key, READ_BATCH_ITEM_BYTES_MAX, texts);
@@ -51,10 +54,10 @@ async fn requests_for(
     let reads = keys.iter().enumerate().map(async |(number, key)| {
         let tenant = Tenant::of_key([tenant_of(number); 12]);
         let values = for_tenant(Some(tenant), read(cluster, at, key)).await;
-        assert_eq!(values.unwrap(), [key.as_str()]);
+        assert_eq!(values.expect("all replicas work"), [key.as_str()]);
     });
     join_all(reads).await;
-    usize::try_from(cluster.network.traffic().messages - before).unwrap() / 2
+    usize::try_from(cluster.network.traffic().messages - before).expect("they are few") / 2
 }
 
 #[test]

@@ -17,7 +17,7 @@ use crate::http::limits::*;
 use crate::http::query::Query;
 use crate::http::requester::Requester;
 use crate::http::route::{Target, route};
-use crate::http::sigv4::{Authenticated, PayloadCheck, RequestHead};
+use crate::http::sigv4::{Authenticated, PayloadCheck};
 use crate::http::words::is_word;
 use crate::metrics::Top;
 use actix::Arbiter;
