@@ -25,8 +25,8 @@ pub(crate) const LAYER_RATIO: u64 = 2;
 /// space, and the memory of a restore, that overwritten and deleted items take.
 pub(crate) const LAYER_BYTES_FACTOR_MAX: u64 = 2;
 
-/// For how many UTC days new backups may build on a layer that contains an overwritten or deleted
-/// value. This extends the time until a prune erases such a value, so the value is small.
+/// For how many UTC days new backups may build on a layer that contains an overwritten value.
+/// This extends the time until a prune erases such a value, so the value is small.
 pub(crate) const DROPPED_DAYS_MAX: u64 = 7;
 
 /// The number of hashes by which a scan finds the earlier version of a chunk. If 1 % of the items

@@ -10,11 +10,13 @@ use crate::repository::names::ObjectId;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use siphasher::sip::SipHasher24;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Identifies the state of a scanned item.
 pub(super) struct ItemVersion {
     hash: [u8; 32],
+    /// The hash of the item's key, or `None` if the item is deleted.
+    live_key: Option<[u8; 32]>,
     /// The [weight](Record::weight) of the item's record.
     bytes: u64,
 }
@@ -28,6 +30,9 @@ pub(super) struct Fingerprints {
     bytes: u64,
     /// A fingerprint for each record, in the order of the records.
     records: Vec<[u8; 8]>,
+    /// A fingerprint of each record's key, or `None` if the record has no value. A collision only
+    /// makes a deleted item count as overwritten.
+    keys: Vec<Option<[u8; 4]>>,
 }
 
 /// A stored layer on which a chunk could build.
@@ -45,6 +50,8 @@ pub(super) struct Overlap {
     pub(super) is_kept: Vec<bool>,
     /// The positions of the common items in the chunk.
     pub(super) items: Vec<usize>,
+    /// Whether the layer has a value of an item that the chunk no longer has.
+    has_deleted_items: bool,
     kept_bytes: u64,
     stored_bytes: u64,
 }
@@ -63,8 +70,10 @@ pub(super) fn anchors(items: &[ItemVersion], hasher: SipHasher24) -> Vec<u32> {
 }
 
 /// Selects the bases of a chunk with `items` among `candidates`, which are ordered oldest first. An
-/// empty result means that the chunk is stored whole. Unless `may_drop` is set, a layer is selected
-/// only if the chunk contains all of its records.
+/// empty result means that the chunk is stored whole.
+///
+/// A layer with a value of a deleted item is never selected, so that a prune erases the value as
+/// early as without deltas. A layer with overwritten values is selected only if `may_drop` is set.
 pub(super) fn select_bases(
     items: &[ItemVersion],
     candidates: &[Candidate],
@@ -74,7 +83,8 @@ pub(super) fn select_bases(
     let mut bases = Vec::new();
     for candidate in candidates {
         let overlap = candidate.overlap(items, &is_covered);
-        if !overlap.items.is_empty() && (may_drop || !overlap.drops_records()) {
+        let is_allowed = !overlap.has_deleted_items && (may_drop || !overlap.drops_records());
+        if is_allowed && !overlap.items.is_empty() {
             overlap.items.iter().for_each(|at| is_covered[*at] = true);
             bases.push(overlap);
         }
@@ -105,6 +115,7 @@ impl ItemVersion {
         let has_value: Vec<bool> = record.values.iter().map(Option::is_some).collect();
         ItemVersion {
             hash: Sha256::digest(encode(&(record.key(), digest, has_value))).into(),
+            live_key: (!record.is_deleted()).then(|| Sha256::digest(encode(&record.key())).into()),
             bytes: record.weight() as u64,
         }
     }
@@ -116,6 +127,11 @@ impl ItemVersion {
     fn fingerprint(&self, hasher: SipHasher24) -> [u8; 8] {
         hasher.hash(&self.hash).to_le_bytes()
     }
+
+    fn key_fingerprint(&self, hasher: SipHasher24) -> Option<[u8; 4]> {
+        let hash = hasher.hash(&self.live_key?).to_le_bytes();
+        hash.first_chunk().copied()
+    }
 }
 
 impl Fingerprints {
@@ -125,6 +141,10 @@ impl Fingerprints {
             anchors,
             bytes: items.iter().map(|item| item.bytes).sum(),
             records: items.iter().map(|item| item.fingerprint(hasher)).collect(),
+            keys: items
+                .iter()
+                .map(|item| item.key_fingerprint(hasher))
+                .collect(),
         }
     }
 }
@@ -132,12 +152,21 @@ impl Fingerprints {
 impl Candidate {
     /// Finds the layer's records among those of `items` for which `is_covered` is not set.
     fn overlap(&self, items: &[ItemVersion], is_covered: &[bool]) -> Overlap {
-        let Fingerprints { bytes, records, .. } = &self.fingerprints;
+        let Fingerprints {
+            bytes,
+            records,
+            keys,
+            ..
+        } = &self.fingerprints;
+        let live_key = |item: &ItemVersion| item.key_fingerprint(self.hasher);
+        let live_keys: BTreeSet<[u8; 4]> = items.iter().filter_map(live_key).collect();
+
         let mut positions: BTreeMap<&[u8; 8], usize> = records.iter().zip(0..).collect();
         let mut overlap = Overlap {
             id: self.id,
             is_kept: vec![false; records.len()],
             items: Vec::new(),
+            has_deleted_items: keys.iter().flatten().any(|key| !live_keys.contains(key)),
             kept_bytes: 0,
             stored_bytes: *bytes,
         };
@@ -157,7 +186,7 @@ impl Candidate {
 
 impl Overlap {
     /// Returns whether the layer has records that the chunk does not take, because their items were
-    /// overwritten, deleted or moved to another chunk.
+    /// overwritten.
     pub(super) fn drops_records(&self) -> bool {
         self.items.len() < self.is_kept.len()
     }

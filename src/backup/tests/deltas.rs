@@ -182,6 +182,11 @@ impl Series {
                     assert!(time.day() <= self.last_seen[&value.bytes] + DROPPED_DAYS_MAX);
                 }
 
+                for record in layer.records.iter().filter(|it| !it.is_deleted()) {
+                    let key = (record.partition.clone(), record.sort_key.clone());
+                    assert!(self.states[&time].contains_key(&key), "{key:?} was deleted");
+                }
+
                 // Release 0.1.0 must reject exactly the deltas by their format byte.
                 let path = Name::Items(id).to_string().into();
                 let object = world.store.get(&path).await.unwrap().bytes().await.unwrap();
