@@ -201,23 +201,32 @@ mod tests {
     const ITEMS: usize = 400;
     const BYTES: u64 = 100;
 
-    fn item(hash: [u8; 32]) -> ItemVersion {
-        ItemVersion { hash, bytes: BYTES }
+    fn item(live_key: Option<[u8; 32]>, hash: [u8; 32]) -> ItemVersion {
+        ItemVersion {
+            hash,
+            live_key,
+            bytes: BYTES,
+        }
     }
 
     #[test]
     fn a_long_series_of_backups_has_few_and_small_layers_and_uploads_little() {
         for (changes, deletions) in [(1, 0), (2, 0), (20, 0), (300, 0), (0, 3), (2, 3)] {
             let rng = &mut StdRng::seed_from_u64(changes + deletions);
-            let mut items: Vec<ItemVersion> = (0..ITEMS).map(|_| item(rng.random())).collect();
+            let mut items: Vec<ItemVersion> = (0..ITEMS)
+                .map(|_| item(Some(rng.random()), rng.random()))
+                .collect();
             let mut layers = Vec::<Candidate>::new();
+            let mut deleted = Vec::new();
             let mut uploaded = 0;
 
             for backup in 0..100_u64 {
                 let bases = select_bases(&items, &layers, true);
                 let is_new = |at: &usize| bases.iter().all(|base| !base.items.contains(at));
                 let new = (0..items.len()).filter(is_new);
-                let new: Vec<ItemVersion> = new.map(|at| item(items[at].hash)).collect();
+                let new: Vec<ItemVersion> = new
+                    .map(|at| item(items[at].live_key, items[at].hash))
+                    .collect();
                 uploaded += new.len() as u64;
 
                 let hasher = SipHasher24::new_with_keys(backup, 0);
@@ -231,16 +240,28 @@ mod tests {
                 assert!(stored <= LAYER_BYTES_FACTOR_MAX * BYTES * items.len() as u64);
                 assert!(layers.len() <= LAYERS_MAX);
 
+                for layer in &layers {
+                    let is_stored = |item: &ItemVersion| {
+                        let key = item.key_fingerprint(layer.hasher);
+                        layer.fingerprints.keys.contains(&key)
+                    };
+                    assert!(!deleted.iter().any(is_stored));
+                }
+
                 for _ in 0..deletions {
-                    items.remove(rng.random_range(0..items.len()));
+                    deleted.push(items.remove(rng.random_range(0..items.len())));
                 }
                 for _ in 0..changes {
                     let at = rng.random_range(0..items.len());
-                    items[at] = item(rng.random());
+                    items[at] = item(items[at].live_key, rng.random());
                 }
             }
-            let factor = (uploaded - ITEMS as u64) / (99 * (changes + deletions));
-            assert!(factor < 10, "{changes}, {deletions}: {factor}");
+
+            // A deletion costs an upload of the layer that has the item.
+            if deletions == 0 {
+                let factor = (uploaded - ITEMS as u64) / (99 * changes);
+                assert!(factor < 10, "{changes}: {factor}");
+            }
         }
     }
 }
