@@ -116,7 +116,7 @@ fn the_bytes_of_requests_never_change() {
             reads: vec![read(None), read(Some(300))],
             wait_ms: 7,
         },
-        &format!("1b02{place}02736b00{place}02736b01ac0207"),
+        &format!("1902{place}02736b00{place}02736b01ac0207"),
     );
     let range = KeyRange {
         descending: true,

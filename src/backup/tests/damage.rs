@@ -180,7 +180,7 @@ async fn no_fault_in_any_object_costs_a_live_item_or_goes_unreported() {
     (0..12).for_each(|item| world.cluster.set(key(1, item), Some(vec![0])));
     world.create().await.unwrap();
     world.cluster.set(key(1, 4), Some(vec![1]));
-    world.cluster.set(key(1, 5), None);
+    world.cluster.set(key(1, 5), Some(vec![2]));
     world.create().await.unwrap();
     let chunks = layers(&world.repository, newest(&world).await.manifest).await;
     assert!(chunks.iter().any(|layers| layers.len() > 1));

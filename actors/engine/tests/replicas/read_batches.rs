@@ -10,7 +10,7 @@ use troupe_base::request_context::for_tenant;
 use troupe_base::tenant::Tenant;
 use troupe_causality::Context;
 use troupe_data_plane::Replicas;
-use troupe_in_memory_cluster::{Cluster, partition, texts, until, with_cluster};
+use troupe_in_memory_cluster::{Cluster, Node, partition, texts, until, with_cluster};
 use troupe_quorum::ReadError;
 use troupe_store::rows::{Keyspace, RowChange, RowView};
 use troupe_store::tree::Tree;
@@ -20,6 +20,10 @@ const GATEWAY: usize = 3;
 
 /// Stores `count` items at all replicas. Returns their keys, which are also their values.
 async fn fill(cluster: &Cluster, count: usize) -> Vec<String> {
+    // A new cluster starts with the oldest format version, which has no batches.
+    let is_raised = |node: &Node| node.replicas.router().format() >= FormatVersion::V0_2;
+    until(|| cluster.nodes.iter().all(is_raised)).await;
+
     let keys: Vec<String> = (0..count).map(|number| format!("{number:03}")).collect();
     for key in &keys {
         cluster
@@ -51,12 +55,15 @@ async fn requests_for(
     tenant_of: fn(usize) -> u8,
 ) -> usize {
     let before = cluster.network.traffic().messages;
-    let reads = keys.iter().enumerate().map(async |(number, key)| {
+    let mut reads = keys.iter().enumerate().map(async |(number, key)| {
         let tenant = Tenant::of_key([tenant_of(number); 12]);
         let values = for_tenant(Some(tenant), read(cluster, at, key)).await;
         assert_eq!(values.expect("all replicas work"), [key.as_str()]);
     });
-    join_all(reads).await;
+
+    // With more than 30 futures, `join_all` would yield before it has started them all.
+    let groups = (0..keys.len().div_ceil(30)).map(|_| join_all(reads.by_ref().take(30)));
+    join_all(groups).await;
     usize::try_from(cluster.network.traffic().messages - before).expect("they are few") / 2
 }
 
