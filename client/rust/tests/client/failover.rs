@@ -332,6 +332,9 @@ async fn a_rolling_restart_is_not_seen_by_readers_nor_by_writers_with_tokens() {
         bucket.read_item("p", "s").await.unwrap();
         server.listen().await;
     }
-    bucket.insert_item("p", "s", "stop", None).await.unwrap();
+    // Without a token, this write would not be retried if it met a connection of a killed server.
+    let token = bucket.read_item("p", "s").await.unwrap().token;
+    let stop = bucket.insert_item("p", "s", "stop", Some(&token));
+    stop.await.unwrap();
     counting.await.unwrap().unwrap();
 }
