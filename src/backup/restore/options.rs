@@ -28,7 +28,8 @@ pub struct RestoreOptions {
     /// Whether to restore access keys and permissions as they are in the backup, even if they were
     /// revoked later.
     pub restores_revoked_access: bool,
-    /// Whether to skip damaged and missing objects instead of failing. [`RestoreReport::missing`]
+    /// Whether to skip damaged and missing objects instead of failing.
+    /// [`RestoreReport::missing`](super::RestoreReport::missing)
     /// lists what they contained.
     pub skips_damaged: bool,
 }
