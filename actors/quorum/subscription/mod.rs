@@ -148,24 +148,32 @@ impl QuorumSubscription {
                 WaitStep::Listen => {}
             }
 
-            // Consume all signals, because one read covers all of them.
-            let mut is_signalled = false;
-            for subscriber in &self.remote {
-                is_signalled |= subscriber.take_signal();
-            }
-            if is_signalled {
+            if self.take_signals() {
                 return WakeReason::Signalled;
             }
 
             match &self.local {
                 Some(local) => tokio::select! {
                     biased;
-                    () = local.changed() => return WakeReason::Signalled,
+                    () = local.changed() => {
+                        self.take_signals();
+                        return WakeReason::Signalled;
+                    }
                     () = self.notify.notified() => {}
                 },
                 None => self.notify.notified().await,
             }
         }
+    }
+
+    /// Consumes the signals of all replicas, and returns whether there were any. Each replica signals
+    /// the same write, and one read covers all signals that have arrived before it.
+    fn take_signals(&self) -> bool {
+        let mut is_signalled = self.local.as_ref().is_some_and(Subscription::take_signal);
+        for subscriber in &self.remote {
+            is_signalled |= subscriber.take_signal();
+        }
+        is_signalled
     }
 
     fn remote_state(&self) -> RemoteState {

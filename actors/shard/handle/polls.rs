@@ -5,6 +5,7 @@ use crate::actor::RequestSender;
 use crate::change_log::ChangeLogs;
 use crate::request::ShardRequest;
 use crate::{Changes, PollError, PollId, Watched};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::runtime::Handle;
@@ -82,6 +83,11 @@ impl Subscription {
     /// been such a commit since the previous call returned, or since subscribing.
     pub async fn changed(&self) {
         self.signal.notified().await;
+    }
+
+    /// Like [`Subscription::changed`], but returns whether there has been a commit instead of waiting.
+    pub fn take_signal(&self) -> bool {
+        pin!(self.signal.notified()).enable()
     }
 }
 
