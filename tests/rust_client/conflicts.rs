@@ -1,4 +1,4 @@
-//! Tests that `k2v-cli` finds and resolves 100 conflicts among 10,000 items.
+//! Tests that `k2v-cli` finds and resolves many conflicts.
 
 use crate::binary::Binary;
 use std::collections::BTreeSet;
@@ -65,4 +65,34 @@ fn a_hundred_conflicts_among_ten_thousand_items_are_found_and_resolved() {
         entries >= ITEMS as u64 - 1,
         "at most the one resolved by hand is deleted: {entries}"
     );
+}
+
+#[test]
+fn a_merge_that_fails_keeps_the_earlier_results_and_a_second_run_resolves_the_rest() {
+    let binary = Binary::shared("conflicts-in-groups");
+    let line =
+        |number| format!("{{\"pk\":\"p\",\"sk\":\"{number:03}\",\"v\":[\"YQ==\",\"Yg==\"]}}\n");
+    let lines: String = (0..450).map(line).collect();
+    assert_eq!(binary.run_with_input(&["import"], lines.as_bytes()).code, 0);
+
+    let merge = r#"[ "$K2V_SORT_KEY" != 210 ] && printf "m$K2V_SORT_KEY""#;
+    let failed = binary.run_args(&["resolve", "--all", "p", "--merge", merge]);
+    assert_ne!(failed.code, 0);
+    assert_eq!(binary.ok("du -o json").json()["total"]["conflicts"], 240);
+
+    let second = binary.ok("resolve --all p --keep 2");
+    assert!(
+        second.err.contains("240 conflicts resolved"),
+        "{}",
+        second.err
+    );
+    let items = binary.ok("ls p -o jsonl").json_lines();
+    assert!(
+        items
+            .iter()
+            .all(|item| item["v"].as_array().unwrap().len() == 1)
+    );
+    // These are "m000", "m209" and "b" in base64.
+    let values = [0, 209, 210, 449].map(|at| items[at]["v"][0].as_str().unwrap());
+    assert_eq!(values, ["bTAwMA==", "bTIwOQ==", "Yg==", "Yg=="]);
 }

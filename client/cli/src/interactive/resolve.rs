@@ -11,8 +11,10 @@ use crate::session::Session;
 use crate::{connection, shell, terminal};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use k2v_client::{BatchInsert, Bucket, Entry, Expiry, Item, Value};
+use k2v_client::{BatchInsert, BatchRead, Bucket, Entry, Error, Expiry, Item, Value};
+use k2v_copy::{Change, OnRefusal, WriteFailure, Writer, read_all};
 use serde::Serialize;
 use std::io::{self, Read, Write};
 use std::process::{Child, Stdio};
@@ -84,6 +86,16 @@ const EDITOR_DEFAULT: &str = if cfg!(windows) { "notepad" } else { "vi" };
 /// adding concurrent values.
 const MERGES_MAX: u32 = 16;
 
+/// The maximum number of conflicts that are written and read back together. An interrupted command
+/// has to decide these again.
+const GROUP_CONFLICTS_MAX: usize = 200;
+
+/// The number of partitions whose conflicts are listed concurrently.
+const LISTINGS_MAX: usize = 8;
+
+/// An item with concurrent values, and its partition key.
+type Found = (String, Entry);
+
 impl Resolve {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let bucket = session.bucket()?;
@@ -92,16 +104,29 @@ impl Resolve {
             if let [value] = item.values.as_slice() {
                 return self.leave(session, pk, sk, value);
             }
-            return self.resolve(session, &bucket, pk, sk, item).await;
+            let sort_key = sk.clone();
+            let found = (pk.clone(), Entry { sort_key, item });
+            return self.resolve(session, &bucket, vec![found]).await;
         }
 
+        // Write each edit at once, so that an interruption loses none.
+        let group_max = if self.choice.edit {
+            1
+        } else {
+            GROUP_CONFLICTS_MAX
+        };
+        let partitions = partitions_with_conflicts(&bucket, self.pk.clone()).await?;
         let mut resolved = 0;
-        for pk in partitions_with_conflicts(&bucket, self.pk.clone()).await? {
-            let conflicts: Vec<Entry> = bucket.items(&pk).conflicts_only().try_collect().await?;
-            for entry in conflicts {
-                self.resolve(session, &bucket, &pk, &entry.sort_key, entry.item)
-                    .await?;
-                resolved += 1;
+        for partitions in partitions.chunks(LISTINGS_MAX) {
+            // Finish the listings first, because an editor or a merge command blocks this thread.
+            let listings = partitions.iter().map(|pk| {
+                let entries = bucket.items(pk).conflicts_only();
+                let found = entries.map_ok(|entry| (pk.clone(), entry));
+                found.try_collect::<Vec<Found>>()
+            });
+            for group in try_join_all(listings).await?.concat().chunks(group_max) {
+                self.resolve(session, &bucket, group.to_vec()).await?;
+                resolved += group.len() as u64;
             }
         }
 
@@ -151,55 +176,73 @@ impl Resolve {
         Err(Failure::other(format!("nothing was written: {found}")).with_hint(hint))
     }
 
+    /// Replaces the concurrent values of each item in `group`, and checks that no conflict remains.
     async fn resolve(
         &self,
         session: &mut Session,
         bucket: &Bucket,
-        pk: &str,
-        sk: &str,
-        mut item: Item,
+        mut group: Vec<Found>,
     ) -> Result<(), Failure> {
-        for _ in 0..MERGES_MAX {
-            let value = self.decide(session, pk, sk, &item)?;
-            if self.dry_run {
-                let sk = key(sk);
-                let value = preview(&value);
-                return session.out.line(&format!("would write {sk}: {value}"));
-            }
-
-            let kept = item
-                .expires_at()
-                .filter(|_| !self.never_expires)
-                .map(Expiry::At);
-            let expiry = self
-                .expiry
-                .given()
-                .or(kept)
-                .filter(|_| !value.is_tombstone());
-            let mut write = BatchInsert::new(pk, sk, value).token(&item.token);
-            write.expiry = expiry;
-            bucket
-                .insert_batch(&[write])
-                .await
-                .map_err(Failure::write)?;
-
-            item = bucket.read_item(pk, sk).await?;
-            if !item.is_conflict() {
-                return Ok(());
-            }
-            // Only `--merge` can be repeated to include the new values. With any other option, the
-            // user chose without seeing them.
-            if self.choice.merge.is_none() {
-                break;
-            }
+        if self.dry_run {
+            return group.iter().try_for_each(|(pk, entry)| {
+                let value = preview(&self.decide(session, pk, &entry.sort_key, &entry.item)?);
+                let sk = key(&entry.sort_key);
+                session.out.line(&format!("would write {sk}: {value}"))
+            });
         }
 
-        let failure = conflict(pk, sk, &item);
+        // Only `--merge` can be repeated to include new values. With any other option, the user
+        // chose without seeing them.
+        let attempts = self.choice.merge.as_ref().map_or(1, |_| MERGES_MAX);
+        for _ in 0..attempts {
+            self.write(session, bucket, &group).await?;
+            group = still_in_conflict(bucket, group).await?;
+        }
+
+        let Some((pk, entry)) = group.first() else {
+            return Ok(());
+        };
+        let failure = conflict(pk, &entry.sort_key, &entry.item);
         let message = format!("another writer added a value meanwhile; {failure}");
         Err(Failure::Conflict {
             message,
             hint: failure.hint().unwrap_or_default(),
         })
+    }
+
+    /// Decides and writes the new value of each item. If a decision fails, the values that were
+    /// decided before it are still written.
+    async fn write(
+        &self,
+        session: &Session,
+        bucket: &Bucket,
+        group: &[Found],
+    ) -> Result<(), Failure> {
+        let explain = |failure| match failure {
+            WriteFailure::Refused(refusal) => {
+                let item = format!("{} in {}", key(&refusal.sk), key(&refusal.pk));
+                session.terminal.remark(&format!("cannot resolve {item}"));
+                Failure::write(refusal.error)
+            }
+            WriteFailure::Failed(error) => Failure::write(error),
+        };
+
+        let mut writer = Writer::new(bucket.clone(), OnRefusal::Stop);
+        for (number, (pk, Entry { sort_key, item })) in (0..).zip(group) {
+            let value = match self.decide(session, pk, sort_key, item) {
+                Ok(value) => value,
+                Err(failure) => return writer.flush().await.map_err(explain).and(Err(failure)),
+            };
+            let kept = item.expires_at().filter(|_| !self.never_expires);
+            let expiry = self.expiry.given().or(kept.map(Expiry::At));
+            let mut write = BatchInsert::new(pk, sort_key, value).token(&item.token);
+            write.expiry = expiry.filter(|_| !write.value.is_tombstone());
+
+            let writes = vec![write];
+            let pushed = writer.push(Change { number, writes }).await;
+            pushed.map_err(explain)?;
+        }
+        writer.flush().await.map_err(explain)
     }
 
     fn decide(&self, session: &Session, pk: &str, sk: &str, item: &Item) -> Result<Value, Failure> {
@@ -263,6 +306,19 @@ impl Resolve {
                 Failure::usage(format!("there is no value {number} to keep; {message}"))
             })
     }
+}
+
+/// Reads the items of `group` again, and returns those that have concurrent values.
+async fn still_in_conflict(bucket: &Bucket, group: Vec<Found>) -> Result<Vec<Found>, Error> {
+    let query = |(pk, entry): &Found| BatchRead::item(pk, &entry.sort_key).conflicts_only();
+    let queries: Vec<_> = group.iter().map(query).collect();
+
+    let mut remaining = Vec::new();
+    for ((pk, _), page) in group.into_iter().zip(read_all(bucket, &queries).await?) {
+        let entry = page?.items.pop().filter(|entry| entry.item.is_conflict());
+        remaining.extend(entry.map(|entry| (pk, entry)));
+    }
+    Ok(remaining)
 }
 
 fn ask_which(session: &Session, pk: &str, sk: &str, item: &Item) -> Result<usize, Failure> {

@@ -6,12 +6,16 @@ use crate::filter::Span;
 use crate::output::{self, Format, Line, count, key};
 use crate::session::Session;
 use clap::Args;
-use futures_util::TryStreamExt;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use k2v_client::limits::DELETION_PARTITIONS_MAX;
 use k2v_client::{
     BatchDelete, Bucket, CausalityToken, ETag, Error, InvalidArgument, KeyRange, PartitionCounts,
     Partitions, RECEIPT_PREFIX,
 };
+
+/// The number of named items that are deleted concurrently. The client sends these calls in
+/// pipelines.
+const DELETIONS_MAX: usize = 64;
 
 /// Delete items
 ///
@@ -91,13 +95,19 @@ impl Rm {
         }
 
         let bucket = session.bucket()?;
-        let mut missing = Vec::new();
-        for sk in &self.sk {
+        let remove = async |sk| {
             let existed = if self.dry_run {
                 live_token(&bucket, pk, sk).await?.is_some()
             } else {
                 delete(&bucket, pk, sk).await.map_err(Failure::write)?
             };
+            Ok::<_, Failure>((sk, existed))
+        };
+
+        let keys = self.sk.iter().map(String::as_str);
+        let mut outcomes = stream::iter(keys).map(remove).buffered(DELETIONS_MAX);
+        let mut missing = Vec::new();
+        while let Some((sk, existed)) = outcomes.try_next().await? {
             if !existed {
                 missing.push(key(sk));
             } else if self.dry_run {
