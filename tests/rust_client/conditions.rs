@@ -261,7 +261,19 @@ fn a_session_token_goes_only_with_the_secret_of_the_environment() {
         full.code == 5 && full.err.contains("quota") && !full.err.contains("disk"),
         "{full:?}"
     );
-    assert_eq!(ann.run("put bob/notes s v").code, 5);
+    let outside = ann.run("put bob/notes s v");
+    assert!(
+        outside.code == 5 && outside.err.contains("credentials that cover it"),
+        "{outside:?}"
+    );
     ann.ok(&format!("--secret {} put bob/notes s v", key.secret));
+    assert_eq!(ann.run("du bob/notes").code, 5);
+
+    let cart = Delegation::read_write(Scope::Partition("cart/1".into()), Duration::from_secs(3600));
+    let cart = client.bucket(binary.bucket()).delegate(&cart).unwrap();
+    let cart = binary
+        .with("AWS_SECRET_ACCESS_KEY", &cart.secret_access_key)
+        .with("AWS_SESSION_TOKEN", &cart.session_token);
+    assert!(cart.ok("doctor").text().contains("skipped"));
     assert_eq!(ann.run("profile add ann").code, 2);
 }

@@ -324,6 +324,9 @@ fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
             "The temporary credentials have expired, or are dated in the future: get new ones, or unset AWS_SESSION_TOKEN and use an access key."
         }
         (Error::AccessDenied(remote), _) if remote.code == "RevokedToken" => REVOKED,
+        (error, _) if is_outside_prefix(error) => {
+            "Check the partition key, or use credentials that cover it. On the server, `key info KEY` shows what a key covers."
+        }
         (Error::SlowDown(_), _) => SLOW_DOWN,
         (Error::AccessDenied(_), CallKind::Read) => {
             "Check the key id, the secret, the bucket's name, and that the key may read this bucket \
@@ -394,6 +397,12 @@ fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
         (Error::InvalidResponse(..), _) => FOREIGN,
         _ => return None,
     })
+}
+
+/// Returns whether the credentials were accepted, but are restricted to other partitions. Only the
+/// message shows this, because the error code is the same as for a wrong secret.
+pub(crate) fn is_outside_prefix(error: &Error) -> bool {
+    matches!(error, Error::AccessDenied(remote) if remote.message.contains(" only the partition"))
 }
 
 fn refusal_hint(reason: Option<FailureReason>) -> &'static str {

@@ -5,7 +5,7 @@
 //! continue if any node responds.
 
 use crate::connection::Connection;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, is_outside_prefix};
 use crate::output::{Format, printable, style};
 use crate::session::Session;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
@@ -302,10 +302,17 @@ async fn check_round_trip(bucket: &Bucket, pk: &str) -> Result<Check, (&'static 
     let sk = format!("{:032x}", rand::random::<u128>());
     let value = format!("written by k2v-cli doctor {sk}");
     let started = SystemTime::now();
-    bucket
-        .insert_item(pk, &sk, &value, None)
-        .await
-        .map_err(|error| ("writing", Failure::write(error)))?;
+    match bucket.insert_item(pk, &sk, &value, None).await {
+        Err(error) if is_outside_prefix(&error) => {
+            let advice = "The round trip was skipped. To test a write, use `k2v-cli set` in a permitted partition.";
+            return Ok(Check::odd(
+                "writing",
+                Failure::write(error).to_string(),
+                advice,
+            ));
+        }
+        written => written.map_err(|error| ("writing", Failure::write(error)))?,
+    }
     let result = read_and_delete(bucket, pk, &sk, &value).await;
     result.map_err(|failure| ("round trip", failure))?;
     let took = started.elapsed().unwrap_or_default();

@@ -167,8 +167,8 @@ impl Du {
 
     fn range(&self) -> KeyRange {
         let mut range = KeyRange::all();
-        range.prefix.clone_from(&self.prefix);
-        range.start.clone_from(&self.pk);
+        // Unlike a start, a prefix is rejected if the credentials cannot read the partition.
+        range.prefix = self.prefix.as_ref().or(self.pk.as_ref()).cloned();
         range.limit = self.pk.as_ref().map(|_| 1);
         range
     }
