@@ -15,10 +15,12 @@ pub fn is_placeholder(text: &str) -> bool {
         rest.starts_with(begins_name) && is_closed
     });
 
-    let is_in_capitals = |c: char| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_';
-    let is_variable = text
-        .strip_prefix('$')
-        .is_some_and(|name| name.starts_with(begins_name) && name.chars().all(is_in_capitals));
+    // A random password almost always has letters of both cases, and a variable almost never.
+    let is_variable = text.strip_prefix('$').is_some_and(|name| {
+        let has_one_case = name == name.to_ascii_uppercase() || name == name.to_ascii_lowercase();
+        let is_name = name.chars().all(|c| begins_name(c) || c.is_ascii_digit());
+        name.starts_with(begins_name) && is_name && has_one_case
+    });
 
     let is_bracketed = BRACKETS
         .iter()
@@ -37,6 +39,7 @@ mod tests {
             "${token:-}",
             "/srv/${NAME}/meta",
             "$GARAGE_ADMIN_TOKEN",
+            "$admin_token",
             "$(openssl rand -hex 32)",
             "{{ admin_token }}",
             "<your token>",
@@ -47,7 +50,7 @@ mod tests {
             "",
             "$",
             "$2b$12$abc",
-            "$ecret",
+            "$eCr3t",
             "pa$$word",
             "a${9}",
             "x${a#",
