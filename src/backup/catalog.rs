@@ -203,9 +203,15 @@ impl GrantEntry {
             parts
                 .into_iter()
                 .filter(|(is_given, ..)| *is_given)
-                .map(|(_, word, prefix)| match prefix {
-                    Some(prefix) => format!("{word} within {:?}", prefix.as_str()),
-                    None => word.to_owned(),
+                .map(|(_, word, prefix)| {
+                    match prefix
+                        .as_ref()
+                        .map(|it| PartitionScope::of_prefix(it.as_str()))
+                    {
+                        Some(PartitionScope::Under(prefix)) => format!("{word} within {prefix:?}"),
+                        Some(PartitionScope::One(key)) => format!("{word} only {key:?}"),
+                        None => word.to_owned(),
+                    }
                 });
         parts.collect::<Vec<_>>().join(", ")
     }

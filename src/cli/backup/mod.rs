@@ -186,7 +186,9 @@ async fn history(args: HistoryArgs, display: &Display) -> Result<Report, CliErro
         .await?;
 
     let failure = if !history.unreadable.is_empty() {
-        Some("some backups cannot be read, so versions may be missing: run `troupe backup verify`")
+        Some(
+            "some backups cannot be read, so versions may be missing: check --identity, and run `troupe backup verify` with it",
+        )
     } else if history.versions.is_empty() {
         Some("no backup has this bucket: check its name, and --since")
     } else if history.versions.iter().all(|it| it.values.is_empty()) && !history.has_more {

@@ -987,8 +987,10 @@ impl Scenario {
             let held = present.buckets.get(id).map(|it| &it.rights);
             for (right, prefix) in &bucket.rights {
                 let is_named = |it: &String| {
-                    let has_prefix =
-                        prefix.is_empty() || it.contains(&format!("{} within {prefix:?}", right.1));
+                    let is_one = prefix.ends_with(char::is_alphanumeric);
+                    let extent = if is_one { "only" } else { "within" };
+                    let has_prefix = prefix.is_empty()
+                        || it.contains(&format!("{} {extent} {prefix:?}", right.1));
                     it.starts_with(&right.0) && it.contains(right.1) && has_prefix
                 };
                 let is_old = held.is_some_and(|held| held.contains_key(right));
