@@ -44,7 +44,7 @@ export class LocalCopy extends Copy {
     const names = ['merge', 'indexes', 'newestFirst', 'encryption']
     if (scope.isPrefix) names.push('include')
     const { user, storage, ...rest } = checkedWithUser('LocalCopy.open', options, names)
-    const encryption = encryptionFor(rest)
+    const encryption = encryptionFor(rest, scope.key)
     const settings = { ...rest, scope, indexes: definitionsOf(rest.indexes), encryption }
     if (encryption && !scope.isPrefix) checkNotRing(scope.key)
 

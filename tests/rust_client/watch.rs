@@ -280,6 +280,11 @@ fn a_feed_reports_each_change_until_its_command_has_succeeded_and_then_never_aga
     assert!(lines.next().unwrap().unwrap().contains(r#""pk":"u/new""#));
 
     assert_eq!(binary.run("watch v/ --feed feed.db --once").code, 2);
+    let neighbours = binary.run("watch u/ann --feed ann.db --once");
+    assert!(
+        neighbours.code == 2 && neighbours.err.contains("separator"),
+        "{neighbours:?}"
+    );
     let wrong_secret = binary.with("AWS_SECRET_ACCESS_KEY", "wrong");
     assert_eq!(wrong_secret.run("watch u/ --feed other.db").code, 5);
 }

@@ -50,6 +50,7 @@ test('the owner and a member read the shared vectors', async () => {
 
 test('simultaneous creations and rotations lose no key', async () => {
   const prefix = newPrefix()
+  assert.throws(() => new KeyRing(kv, 'u/ann', KeyRing.newSecret()), /must end with a separator/)
   await assert.rejects(KeyRing.open(kv, prefix, KeyRing.newSecret()), { code: 'NoKeyRing' })
   const creations = await Promise.allSettled([1, 2, 3].map(() => KeyRing.create(kv, prefix)))
   const failures = creations.flatMap(({ reason }) => reason?.code ?? [])

@@ -14,6 +14,7 @@ pub enum Scope {
     /// The partition with this key.
     Partition(String),
     /// All partitions whose keys begin with this prefix, including those that are created later.
+    /// The prefix must be empty, or end with a separator such as `/`.
     Prefix(String),
 }
 
@@ -31,6 +32,16 @@ impl Scope {
             Self::Prefix(prefix) => !partition_key.is_empty() && partition_key.starts_with(prefix),
         }
     }
+}
+
+/// Checks that `prefix` is empty or ends with a separator, so that `u/ann` cannot cover the partitions of `u/anna`.
+pub(crate) fn check_separator(prefix: &str) -> crate::Result<()> {
+    if prefix.ends_with(|last: char| !last.is_ascii() || last.is_ascii_alphanumeric()) {
+        return Err(crate::Error::invalid(format!(
+            "the prefix {prefix:?} must end with a separator such as \"/\", because it would also cover \"{prefix}0\""
+        )));
+    }
+    Ok(())
 }
 
 /// The options of a local copy.

@@ -31,7 +31,7 @@ use tokio::time::Instant;
 /// for example in a restore.
 #[derive(Debug, Args)]
 pub(crate) struct Watch {
-    /// The partition key, or with --feed the prefix of the partition keys
+    /// The partition key, or with --feed a prefix that ends with a separator such as `/`
     pk: String,
     #[command(flatten)]
     span: Span,

@@ -74,7 +74,7 @@ export class KeyRing {
       )
     }
     const { context = bucket.name } = checkedOptions('KeyRing', options, ['context'])
-    const partition = bucket.partition(prefix + RING_PARTITION)
+    const partition = bucket.partition(bucket.prefix(prefix).key + RING_PARTITION)
     this.#keys = new Keys(partition, wellFormed(context), parseSecret(secret))
   }
 

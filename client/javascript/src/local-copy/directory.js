@@ -260,7 +260,14 @@ class Directory {
   }
 
   /** @param {string} key */
+  #noteRing(key) {
+    if (this.#disk.options.encryption || !key.endsWith(RING_PARTITION)) return
+    this.#session.listedRings.add(key.slice(0, -RING_PARTITION.length))
+  }
+
+  /** @param {string} key */
   #onChange(key) {
+    this.#noteRing(key)
     this.#candidates.delete(key)
     if (this.#wake(key)) this.#disk.condition.notify()
   }
@@ -270,6 +277,7 @@ class Directory {
    * @param {AbortSignal} signal
    */
   async #onReady(listing, signal) {
+    for (const key of listing?.keys() ?? []) this.#noteRing(key)
     if (listing) await this.#compare(listing, signal)
     else await this.#storeTags()
     this.#awaited = new Set([...this.#due, ...this.#visits.keys()])

@@ -39,12 +39,21 @@ import { hasUnreadable } from './step.js'
  */
 
 /**
- * Returns the `Encryption` for the options of `open`, if they ask for it.
+ * Returns the `Encryption` for the options of `open`, if they ask for it. Throws if the ring belongs
+ * to another prefix, because the readers of this prefix could not decrypt the copy's values.
  *
  * @param {{ encryption?: unknown }} options
+ * @param {string} key The partition key or the prefix of the local copy.
  */
-export function encryptionFor(options) {
-  return 'encryption' in options ? new Encryption(KeyRing.keysOf(options.encryption)) : undefined
+export function encryptionFor(options, key) {
+  if (!('encryption' in options)) return undefined
+  const keys = KeyRing.keysOf(options.encryption)
+  const prefix = keys.partition.key.slice(0, -RING_PARTITION.length)
+  if (key.startsWith(prefix)) return new Encryption(keys)
+  throw new InvalidRequest(
+    `the key ring of ${JSON.stringify(prefix)} does not cover ${JSON.stringify(key)}: ` +
+      'use the ring of that user or group',
+  )
 }
 
 export class Encryption {

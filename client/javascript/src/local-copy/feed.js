@@ -36,7 +36,7 @@ export class ChangeFeed {
       scope: { key: prefix.key, isPrefix: true },
       indexes: new Map(),
       include,
-      encryption: encryptionFor(given),
+      encryption: encryptionFor(given, prefix.key),
       isFeed: true,
     })
     return new ChangeFeed(new Replica(prefix, disk))

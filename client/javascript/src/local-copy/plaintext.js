@@ -32,12 +32,14 @@ export function keyIdIn(value) {
 }
 
 /**
- * Returns whether most of a partition's first values on the server have the encrypted format.
+ * Returns whether most of a partition's first values on the server have the encrypted format. A
+ * new partition has no values, and looks encrypted if it `isUnderListedRing`.
  *
  * @param {{ database: any, state: import('./state.js').State }} partition Its disk, or a step.
+ * @param {boolean} isUnderListedRing
  */
-export async function looksEncrypted({ database, state }) {
-  if (!state.mayBeEncrypted) return false
+export async function looksEncrypted({ database, state }, isUnderListedRing) {
+  if (!state.mayBeEncrypted && !isUnderListedRing) return false
 
   const values = []
   let range = KeyRange.of()
@@ -47,6 +49,7 @@ export async function looksEncrypted({ database, state }) {
     range = range.after(page.at(-1).key)
     for (const { base } of page) values.push(...base)
   }
+  if (!values.length) return isUnderListedRing && !state.batches
   const sample = values.slice(0, ENCRYPTION_SAMPLE_VALUES)
 
   const ids = sample.map(keyIdIn).filter(Boolean)

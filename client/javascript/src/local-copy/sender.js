@@ -112,12 +112,13 @@ export class Sender {
   async #send() {
     const session = this.#session
     const { encryption } = session.disk.options
+    const mayBeEncrypted = session.disk.state.mayBeEncrypted || session.isUnderListedRing
     let isUnderRing
     if (encryption) {
       // A member may have been removed, or the server may have lost the newest key.
       await encryption.readRing(session.signal)
       await session.until((state) => this.#hasCaughtUp(state), RING_WAIT_MAX_MS)
-    } else if (session.disk.state.mayBeEncrypted && await looksEncrypted(session.disk)) {
+    } else if (mayBeEncrypted && await looksEncrypted(session.disk, session.isUnderListedRing)) {
       isUnderRing = await hasRing(session.caller, session.partition.key, session.signal)
       await session.until((state) => this.#hasCaughtUp(state), RING_WAIT_MAX_MS)
     }
@@ -145,7 +146,7 @@ export class Sender {
     if (!records.length && !turns.mustAsk) return undefined
 
     // The encrypted values may have arrived only just now. The next attempt then asks for the ring.
-    if (isUnderRing !== false && await looksEncrypted(step)) {
+    if (isUnderRing !== false && await looksEncrypted(step, this.#session.isUnderListedRing)) {
       for (const { key } of isUnderRing ? records : []) step.refuse(key, NEEDS_KEY)
       return undefined
     }

@@ -24,6 +24,8 @@ export class Session {
   triedKeyVersion
   /** Whether a batch was rejected with `AccessDenied`, and no batch has been applied since. */
   isWriteDenied = false
+  /** In a directory's session without encryption, the prefixes of the rings that it has listed. */
+  listedRings = new Set()
   #bestRank
   #lagTimer
   #isLagging = false
@@ -46,6 +48,11 @@ export class Session {
     this.#bestRank = bestRank
     this.#publish = publish
     term.addEventListener('abort', () => this.end(), { signal: this.signal })
+  }
+
+  get isUnderListedRing() {
+    const prefixes = [...this.#parent?.listedRings ?? []]
+    return prefixes.some((prefix) => this.partition.key.startsWith(prefix))
   }
 
   get rank() {

@@ -5,6 +5,7 @@ use k2v_client::Bucket;
 use super::network::raw_request;
 use crate::encryption::{self, Change, KeyError};
 use crate::engine::{Request, RequestKind};
+use crate::options::check_separator;
 use crate::{Options, Result};
 
 /// The keys of one user or group, which are stored on the server under a prefix, sealed with a
@@ -30,6 +31,7 @@ impl KeyRing {
     ///
     /// Values are bound to `context`, which is the bucket's name by default.
     pub fn new(bucket: &Bucket, prefix: &str, secret: &str, context: Option<&str>) -> Result<Self> {
+        check_separator(prefix)?;
         Ok(Self {
             bucket: bucket.clone(),
             keys: encryption::KeyRing::new(bucket.name(), prefix, secret, context)?,

@@ -86,6 +86,12 @@ impl KeyRing {
         &self.0.partition_key
     }
 
+    /// Returns the prefix of the partitions that the ring is meant for.
+    pub(crate) fn prefix(&self) -> &str {
+        let key = self.partition_key();
+        &key[..key.len() - RING_PARTITION.len()]
+    }
+
     /// Begins to read the stored ring, and to apply `change` to it.
     ///
     /// # Errors

@@ -14,6 +14,8 @@ use super::rows::{Rows, Snapshot};
 use super::state::{Header, Health, PartitionState, Summary, SyncFailure, VERSION};
 use super::step::{Outcome, PartitionStep, Step, random_id};
 use super::{migration, stored};
+use crate::encryption::KeyRing;
+use crate::options::check_separator;
 use crate::{Error, ErrorKind, ItemKey, Options, Progress, Result, Scope, Sharing, Status, code};
 
 /// An open file.
@@ -82,6 +84,19 @@ impl Disk {
         options: &Options,
         mut random: StdRng,
     ) -> Result<Self> {
+        if let Scope::Prefix(prefix) = scope {
+            check_separator(prefix)?;
+        }
+        // The readers of this scope could not decrypt values under the ring of another prefix.
+        let key = scope.key();
+        if let Some(prefix) = options.encryption.as_ref().map(KeyRing::prefix)
+            && !key.starts_with(prefix)
+        {
+            return Err(Error::invalid(format!(
+                "the key ring of {prefix:?} does not cover {key:?}: use the ring of that user or group"
+            )));
+        }
+
         let open = |random: &mut StdRng| {
             let database = Database::open_or_create(path)?;
             let header = prepare(&database, path, scope, options, random)?;

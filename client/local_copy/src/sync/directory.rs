@@ -17,6 +17,7 @@ use super::events::EventKind;
 use super::remote::Watch;
 use super::session::Session;
 use super::term::{Condition, Failures, Term};
+use crate::encryption::RING_PARTITION;
 use crate::engine::tasks::{Task, beside, race};
 use crate::file::state::{Header, PartitionState};
 use crate::rules::agenda::{Held, Moment};
@@ -201,6 +202,12 @@ impl<'a> Directory<'a> {
                     EventKind::Reset(_) => self.begin_listing()?,
                     EventKind::Ready => self.become_ready(opened)?,
                     EventKind::Partition(partition) => {
+                        let ring = partition.key.strip_suffix(RING_PARTITION);
+                        self.term
+                            .listed_rings
+                            .lock()
+                            .extend(ring.map(str::to_owned));
+
                         let is_held = !excluded.contains(&partition.key)
                             || self.state().leaving.contains(&partition.key);
                         if is_held

@@ -13,8 +13,13 @@ use crate::file::state::PartitionState;
 use crate::rules::key_range::KeyRange;
 use crate::{Error, ErrorKind, Result, code, limits};
 
-/// Returns whether most of the partition's first values on the server have the encrypted format.
-pub(super) fn looks_encrypted(rows: &Rows<'_>, state: &PartitionState) -> Result<bool> {
+/// Returns whether most of the partition's first values on the server have the encrypted format. A new partition has no
+/// values, and looks encrypted if it `is_under_listed_ring`.
+pub(super) fn looks_encrypted(
+    rows: &Rows<'_>,
+    state: &PartitionState,
+    is_under_listed_ring: bool,
+) -> Result<bool> {
     let mut values = Vec::new();
     let mut keys = KeyRange::default();
     while values.len() < limits::ENCRYPTION_SAMPLE_VALUES {
@@ -22,6 +27,9 @@ pub(super) fn looks_encrypted(rows: &Rows<'_>, state: &PartitionState) -> Result
         let Some(last) = page.last() else { break };
         keys = keys.above(&last.key);
         values.extend(page.into_iter().flat_map(|record| record.base));
+    }
+    if values.is_empty() {
+        return Ok(is_under_listed_ring && state.batches == 0);
     }
     values.truncate(limits::ENCRYPTION_SAMPLE_VALUES);
 

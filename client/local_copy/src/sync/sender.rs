@@ -194,11 +194,12 @@ impl<'a> Sender<'a> {
 
     fn looks_encrypted(&self) -> Result<bool> {
         let state = self.partition.state();
-        if !state.may_be_encrypted {
+        let is_under_listed_ring = self.term.is_under_listed_ring(self.session.key());
+        if !state.may_be_encrypted && !is_under_listed_ring {
             return Ok(false);
         }
         self.partition
-            .read(|rows| plaintext::looks_encrypted(rows, &state))
+            .read(|rows| plaintext::looks_encrypted(rows, &state, is_under_listed_ring))
     }
 
     /// Saves the next batch, or rejects its items if the partition `is_encrypted` and the local copy is not.

@@ -23,6 +23,8 @@ pub(super) struct Term {
     pub(super) agenda: Mutex<Agenda>,
     /// The partitions whose old conflicts have been given to the merge function, which is not asked twice.
     pub(super) merged_backlogs: Mutex<BTreeSet<String>>,
+    /// The prefixes of the key rings that the tag watch has named.
+    pub(super) listed_rings: Mutex<BTreeSet<String>>,
     state: Mutex<State>,
 }
 
@@ -85,6 +87,7 @@ impl Term {
             context,
             agenda: Mutex::default(),
             merged_backlogs: Mutex::default(),
+            listed_rings: Mutex::default(),
             state: Mutex::default(),
         });
         term.report("", Condition::default());
@@ -101,6 +104,11 @@ impl Term {
             }
         }
         forever(tasks).await
+    }
+
+    pub(super) fn is_under_listed_ring(&self, partition_key: &str) -> bool {
+        let rings = self.listed_rings.lock();
+        rings.iter().any(|prefix| partition_key.starts_with(prefix))
     }
 
     pub(super) fn is_prefix(&self) -> bool {

@@ -25,6 +25,7 @@ async fn an_encrypted_copy_of_a_prefix_indexes_merges_and_moves() {
     let world = World::new().await;
     let secret = KeyRing::new_secret();
     let ring = |secret: &str| KeyRing::new(&world.bucket(), "u/", secret, None).unwrap();
+    assert!(KeyRing::new(&world.bucket(), "u/ann", &secret, None).is_err());
     assert_eq!(ring(&secret).refresh().await.unwrap_err().code, "NoKeyRing");
     ring(&secret).create().await.unwrap();
     assert_eq!(

@@ -40,6 +40,7 @@ def a_new_device_needs_only_the_recovery_code(user: User, *kinds) -> None:
     assert kinds[0](secret=CODE, ring=user.prefix).call("sync", WAIT_SECONDS_MAX) == "NoKeyRing"
     for number, (first, second) in enumerate((kinds, kinds[::-1])):
         prefix = f"{user.prefix}{number}/"
+        user.partition = user.album(f"{number}/notes")
         creator = first()
         code = creator.call("createRing", prefix)
         assert creator.call("createRing", prefix) == "KeyRingExists"
@@ -57,6 +58,16 @@ def a_new_device_needs_only_the_recovery_code(user: User, *kinds) -> None:
         reader.restart()
         assert reader.call("ring", "name", "milk") == name
         user.partition.delete(name)
+
+
+@for_each_kind
+def a_ring_of_another_prefix_opens_no_copy(user: User, kind) -> None:
+    device = kind(**store_ring(user))
+    device.call("close")
+    device.options["ring"] = f"{user.prefix}group/"
+    assert device.open_copy() == "InvalidRequest"
+    device.options["ring"] = user.prefix
+    assert device.open_copy() is None
 
 
 @for_each_kind
@@ -118,6 +129,28 @@ def a_new_device_that_forgets_encryption_sends_no_plaintext(user: User, kind) ->
     early.link.set_up(True)
     assert early.call("sync", WAIT_SECONDS_MAX) == "Unsent"
     assert refused(early) == {"tea": "NeedsKey"} and not user.partition.get("tea").values
+
+
+@for_each_kind
+def a_copy_of_a_prefix_that_forgets_encryption_starts_no_plain_partition_under_a_ring(user: User, kind) -> None:
+    prefix = user.album("private/").key
+    user.store.bucket[f"{prefix}~keys"].set("ring", Ring(prefix).rotate())
+    new, old, beside = user.album("private/new"), user.album("private/old"), user.album("public")
+    old.set("tea", b"from before the ring")
+
+    # These edits are made before the first listing.
+    device = kind(merge=None, prefix=user.prefix)
+    device.link.set_up(False)
+    device.call("erase", True)
+    device.restart()
+    for partition in (new, old, beside):
+        device.call_in(partition, "set", {"milk": "plain"})
+    for _ in range(2):
+        device.link.set_up(True)
+        assert device.call("sync", WAIT_SECONDS_MAX) == "Unsent"
+        assert [*refused(device).values()] == ["NeedsKey"]
+        assert [list(partition.get("milk").values) for partition in (new, old, beside)] == [[], [b"plain"], [b"plain"]]
+        device.restart()
 
 
 @for_each_kind
