@@ -13,7 +13,9 @@ use crate::http::grant::Grant;
 use crate::http::k2v::pages::{PageEnd, Pages, next_page};
 use crate::http::k2v::rules::check_serving;
 use crate::http::k2v::service::{Admitted, Service, unbuffered_ok};
-use crate::http::limits::{WATCH_KEEP_ALIVE, WATCH_RETRIES_MAX, WATCH_RETRY_BACKOFF};
+use crate::http::limits::{
+    WATCH_COMPRESSED_BYTES, WATCH_KEEP_ALIVE, WATCH_RETRIES_MAX, WATCH_RETRY_BACKOFF,
+};
 use crate::http::response_budget::ResponseBudget;
 use actix_web::body::MessageBody;
 use actix_web::http::header::ContentEncoding;
@@ -182,6 +184,10 @@ impl<R: Render> EventStream<R> {
         let Some(gzip) = &mut self.gzip else {
             return Some(chunk);
         };
+        // A short chunk is only copied, which costs less than waiting for a time slice.
+        if chunk.len() < *WATCH_COMPRESSED_BYTES.start() {
+            return Some(gzip.encode(&chunk).into());
+        }
 
         let encode = pin!(async { gzip.encode(&chunk) });
         let mut encoding = time_sliced(encode);
