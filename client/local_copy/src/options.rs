@@ -34,9 +34,14 @@ impl Scope {
     }
 }
 
+/// Returns whether a prefix may end with `character`.
+pub(crate) fn is_separator(character: char) -> bool {
+    character.is_ascii() && !character.is_ascii_alphanumeric()
+}
+
 /// Checks that `prefix` is empty or ends with a separator, so that `u/ann` cannot cover the partitions of `u/anna`.
 pub(crate) fn check_separator(prefix: &str) -> crate::Result<()> {
-    if prefix.ends_with(|last: char| !last.is_ascii() || last.is_ascii_alphanumeric()) {
+    if !prefix.is_empty() && !prefix.ends_with(is_separator) {
         return Err(crate::Error::invalid(format!(
             "the prefix {prefix:?} must end with a separator such as \"/\", because it would also cover \"{prefix}0\""
         )));

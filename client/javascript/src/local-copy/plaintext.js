@@ -14,13 +14,14 @@ import { hasItem } from './remote.js'
 export const NEEDS_KEY = {
   name: 'Denied',
   code: 'NeedsKey',
-  message: 'the partition is encrypted, and this local copy was created without `encryption`: ' +
-    'make the edit in a new local copy with that option, and erase this one',
+  message: 'the partition lies under a key ring and is encrypted or empty, but this local copy ' +
+    'was created without `encryption`: make the edit in a copy with that option, or outside the ' +
+    "ring's prefix",
 }
 
 /** The length of the shortest encrypted value in base64. */
 const SHORTEST_LENGTH = Math.ceil(OVERHEAD_BYTES / 3) * 4
-const ASCII_PUNCTUATION = /[!-/:-@[-`{-~]/g
+const SEPARATORS = /[^A-Za-z0-9\u0080-\uffff]/g
 
 /**
  * Returns the id of the key that a value names, if the value has the encrypted format.
@@ -32,8 +33,8 @@ export function keyIdIn(value) {
 }
 
 /**
- * Returns whether most of a partition's first values on the server have the encrypted format. A
- * new partition has no values, and looks encrypted if it `isUnderListedRing`.
+ * Returns whether most of a partition's first values on the server have the encrypted format. An
+ * empty partition looks encrypted if it `isUnderListedRing`.
  *
  * @param {{ database: any, state: import('./state.js').State }} partition Its disk, or a step.
  * @param {boolean} isUnderListedRing
@@ -49,7 +50,7 @@ export async function looksEncrypted({ database, state }, isUnderListedRing) {
     range = range.after(page.at(-1).key)
     for (const { base } of page) values.push(...base)
   }
-  if (!values.length) return isUnderListedRing && !state.batches
+  if (!values.length) return isUnderListedRing
   const sample = values.slice(0, ENCRYPTION_SAMPLE_VALUES)
 
   const ids = sample.map(keyIdIn).filter(Boolean)
@@ -61,14 +62,14 @@ export async function looksEncrypted({ database, state }, isUnderListedRing) {
 
 /**
  * Returns whether the credentials can read a key ring for a prefix of `partitionKey`. The candidates
- * are the empty prefix, the whole key, and each prefix that ends with ASCII punctuation.
+ * are the empty prefix, the whole key, and each prefix that ends with a separator.
  *
  * @param {import('../caller.js').Caller} caller
  * @param {string} partitionKey
  * @param {AbortSignal} signal
  */
 export async function hasRing(caller, partitionKey, signal) {
-  const ends = Array.from(partitionKey.matchAll(ASCII_PUNCTUATION), ({ index = 0 }) => index + 1)
+  const ends = Array.from(partitionKey.matchAll(SEPARATORS), ({ index = 0 }) => index + 1)
   for (const end of new Set([0, ...ends, partitionKey.length])) {
     try {
       const ring = partitionKey.slice(0, end) + RING_PARTITION

@@ -10,11 +10,12 @@ use crate::encryption::{OWNER_SORT_KEY, RING_PARTITION, key_id_in};
 use crate::engine::runtime::Runtime;
 use crate::file::rows::Rows;
 use crate::file::state::PartitionState;
+use crate::options::is_separator;
 use crate::rules::key_range::KeyRange;
 use crate::{Error, ErrorKind, Result, code, limits};
 
-/// Returns whether most of the partition's first values on the server have the encrypted format. A new partition has no
-/// values, and looks encrypted if it `is_under_listed_ring`.
+/// Returns whether most of the partition's first values on the server have the encrypted format. An empty partition
+/// looks encrypted if it `is_under_listed_ring`.
 pub(super) fn looks_encrypted(
     rows: &Rows<'_>,
     state: &PartitionState,
@@ -29,7 +30,7 @@ pub(super) fn looks_encrypted(
         values.extend(page.into_iter().flat_map(|record| record.base));
     }
     if values.is_empty() {
-        return Ok(is_under_listed_ring && state.batches == 0);
+        return Ok(is_under_listed_ring);
     }
     values.truncate(limits::ENCRYPTION_SAMPLE_VALUES);
 
@@ -41,9 +42,9 @@ pub(super) fn looks_encrypted(
 }
 
 /// Returns whether the credentials can read a key ring for a prefix of `partition_key`. The candidates are the empty
-/// prefix, the whole key, and each prefix that ends with ASCII punctuation.
+/// prefix, the whole key, and each prefix that ends with a separator.
 pub(super) async fn has_ring(runtime: &Runtime, partition_key: &str) -> Result<bool> {
-    let separators = partition_key.match_indices(|it: char| it.is_ascii_punctuation());
+    let separators = partition_key.match_indices(is_separator);
     let mut ends = BTreeSet::from([0, partition_key.len()]);
     ends.extend(separators.map(|(at, _)| at + 1));
 
@@ -60,7 +61,7 @@ pub(super) async fn has_ring(runtime: &Runtime, partition_key: &str) -> Result<b
 }
 
 pub(super) fn refusal() -> Error {
-    let message = "the partition is encrypted, and this local copy was created without `encryption`: make the edit in \
-                   a new local copy with that option, and erase this one";
+    let message = "the partition lies under a key ring and is encrypted or empty, but this local copy was created \
+                   without `encryption`: make the edit in a copy with that option, or outside the ring's prefix";
     Error::new(ErrorKind::Denied, code::NEEDS_KEY, message)
 }

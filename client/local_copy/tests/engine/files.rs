@@ -112,7 +112,7 @@ fn an_old_file_is_listed_and_erased_without_an_upgrade() {
         erase_all(directory.path(), false).unwrap_err().code,
         code::UNSENT
     );
-    assert!(Device::try_open(&path, Scope::Prefix(NOTES.to_owned()), Options::default()).is_err());
+    assert!(Device::try_open(&path, Scope::Prefix("u/ann/".into()), Options::default()).is_err());
     assert_eq!(std::fs::read(&path).unwrap(), before);
 
     erase_all(directory.path(), true).unwrap();

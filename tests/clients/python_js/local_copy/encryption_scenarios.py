@@ -133,9 +133,9 @@ def a_new_device_that_forgets_encryption_sends_no_plaintext(user: User, kind) ->
 
 @for_each_kind
 def a_copy_of_a_prefix_that_forgets_encryption_starts_no_plain_partition_under_a_ring(user: User, kind) -> None:
-    prefix = user.album("private/").key
+    prefix = user.album("private ").key
     user.store.bucket[f"{prefix}~keys"].set("ring", Ring(prefix).rotate())
-    new, old, beside = user.album("private/new"), user.album("private/old"), user.album("public")
+    new, old, beside = user.album("private new"), user.album("private old"), user.album("public")
     old.set("tea", b"from before the ring")
 
     # These edits are made before the first listing.
