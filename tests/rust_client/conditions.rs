@@ -267,7 +267,10 @@ fn a_session_token_goes_only_with_the_secret_of_the_environment() {
         "{outside:?}"
     );
     ann.ok(&format!("--secret {} put bob/notes s v", key.secret));
-    assert_eq!(ann.run("du bob/notes").code, 5);
+    assert_eq!(
+        ["du bob/notes", "du ann", "du ann/none"].map(|it| ann.run(it).code),
+        [5, 5, 0]
+    );
 
     let cart = Delegation::read_write(Scope::Partition("cart/1".into()), Duration::from_secs(3600));
     let cart = client.bucket(binary.bucket()).delegate(&cart).unwrap();

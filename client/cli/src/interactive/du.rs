@@ -131,6 +131,11 @@ impl Du {
             }
         }
 
+        // The index omits the partitions that the credentials cannot read, but a read is rejected.
+        if let Some(pk) = self.pk.as_ref().filter(|_| total.partitions == 0) {
+            bucket.items(pk).limit(1).try_next().await?;
+        }
+
         total.partitions += merged;
         match format {
             Format::Table => {
@@ -167,8 +172,8 @@ impl Du {
 
     fn range(&self) -> KeyRange {
         let mut range = KeyRange::all();
-        // Unlike a start, a prefix is rejected if the credentials cannot read the partition.
-        range.prefix = self.prefix.as_ref().or(self.pk.as_ref()).cloned();
+        range.prefix.clone_from(&self.prefix);
+        range.start.clone_from(&self.pk);
         range.limit = self.pk.as_ref().map(|_| 1);
         range
     }
