@@ -211,7 +211,10 @@ class RandomRun:
         phones = self.rng.sample([device, new], 2)
         for each in phones:
             if own_counts[each]:
+                # A count that fails on siblings makes no edit, so a later `revert` discards none.
+                before = self.counted
                 self.count(each)
+                own_counts[each] = self.counted - before
         for each in phones:
             each.link.trap = self.rng.choice([None, "reset", "lose", "late"])
             each.link.set_up(True)
