@@ -15,6 +15,7 @@ pub(super) struct Backups(Home);
 /// The newest backup in a repository at some time.
 pub(super) struct Backup {
     repository: String,
+    /// The backup's exact time, without which a cluster that was rolled back refuses to restore it.
     at: Timestamp,
 }
 
@@ -39,12 +40,8 @@ impl Backups {
         let now = Timestamp::now();
         let at = Cell::new(now);
         cluster.wait_until("a backup has the latest writes", |cluster| {
-            let line = format!("-o json backup restore {repository} --bucket {BUCKET} --dry-run");
-            let report: Value = serde_json::from_str(&run(cluster, binary, &line)?).expect("JSON");
-            let [complete, time] = ["completeUntil", "time"].map(|field| {
-                let text = report[field].as_str().expect("a time");
-                text.parse::<Timestamp>().expect("a time")
-            });
+            let [complete, time] =
+                times_of_newest(cluster, binary, &repository, ["completeUntil", "time"])?;
             if complete < now {
                 return Err(format!("the newest is complete until {complete}"));
             }
@@ -62,10 +59,8 @@ impl Backups {
         let repository = self.repository("single");
         let line = format!("backup create {repository} --bucket {BUCKET}");
         run(cluster, binary, &line)?;
-        Ok(Backup {
-            repository,
-            at: Timestamp::now(),
-        })
+        let [at] = times_of_newest(cluster, binary, &repository, ["time"])?;
+        Ok(Backup { repository, at })
     }
 
     fn repository(&self, name: &str) -> String {
@@ -105,6 +100,21 @@ impl Backup {
         })?;
         labels::check_values(cluster, 0, into, values)
     }
+}
+
+/// Returns fields of the report of a dry run that restores the repository's newest backup.
+fn times_of_newest<const N: usize>(
+    cluster: &TestCluster,
+    binary: &Path,
+    repository: &str,
+    fields: [&str; N],
+) -> Result<[Timestamp; N], String> {
+    let line = format!("-o json backup restore {repository} --bucket {BUCKET} --dry-run");
+    let report: Value = serde_json::from_str(&run(cluster, binary, &line)?).expect("JSON");
+    Ok(fields.map(|field| {
+        let text = report[field].as_str().expect("a time");
+        text.parse().expect("a time")
+    }))
 }
 
 /// Runs a command of `binary` at the first node. Backups need the node's own version.
