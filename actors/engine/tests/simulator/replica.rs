@@ -2,6 +2,7 @@
 //! after a recovery.
 
 use crate::clients::items::{PARTITIONS, keys_of};
+use crate::clients::{locks, queue};
 use crate::disk::DiskStore;
 use crate::node::{Node, id_of};
 use crate::oracle::{Key, numbers};
@@ -33,6 +34,8 @@ pub(crate) struct ReplicaHistory {
     /// The last commit that was checked.
     sequence: u64,
     partitions: BTreeMap<&'static str, PartitionHistory>,
+    /// The state of the queue's partition when its jobs were last checked.
+    jobs: PartitionState,
 }
 
 #[derive(Default)]
@@ -59,6 +62,15 @@ impl ReplicaHistory {
 
         let layout = engine.replicas.layout();
         run.oracles.control.borrow_mut().check_layout(run, &layout);
+
+        // A touch and a lease store an existing value again, which each replica may copy from its
+        // own rows.
+        locks::check_stored(run, &node.store);
+        let jobs = state(&node.store, queue::JOBS);
+        if jobs != self.jobs {
+            self.jobs = jobs;
+            queue::check_stored(run, &node.store);
+        }
 
         for name in PARTITIONS {
             // The invariants do not apply to a replica that is being filled or removed.

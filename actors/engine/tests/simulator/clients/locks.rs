@@ -4,7 +4,9 @@
 
 use super::bank::LEDGERS;
 use super::{Client, Served, operation, perhaps_once};
+use crate::disk::DiskStore;
 use crate::oracle::{EARLY_MS_MAX, Key, LATE_MS_MAX, hidden_early_ms};
+use crate::replica::stored;
 use crate::run::{Phase, Promise, Run};
 use std::collections::BTreeMap;
 use troupe_base::cluster_time::TimeUnknown;
@@ -39,6 +41,18 @@ impl Claim {
     fn has_lasted(&self, run: &Run, began_ms: u64) -> bool {
         let latest_ms = run.now_ms() + EARLY_MS_MAX + run.plan.clock_spread_ms();
         self.won_ms.is_some_and(|won_ms| won_ms < began_ms) && latest_ms < self.certain_ms
+    }
+}
+
+/// Checks that each value of the lock in `store` has the size of a claim's number.
+pub(crate) fn check_stored(run: &Run, store: &DiskStore) {
+    let lock = stored(store, LOCK);
+    let mut values = lock.siblings().filter_map(|(_, value)| value.bytes());
+    if values.any(|bytes| bytes.len() != size_of::<u64>()) {
+        run.fail(
+            Promise::ValuesAreKept,
+            format_args!("the lock is stored as {lock:?}"),
+        );
     }
 }
 

@@ -2,19 +2,23 @@
 
 use super::items::read_range;
 use super::{Client, Served, operation, perhaps_once};
+use crate::disk::DiskStore;
 use crate::limits::is_lowered;
 use crate::oracle::{EARLY_MS_MAX, LATE_MS_MAX};
-use crate::replica::{state, stored};
+use crate::replica::{READABLE, inspect, state, stored};
 use crate::run::{Promise, Run};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 use troupe_base::ids::SortKey;
 use troupe_base::knob::Knob;
 use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_causality::Value;
+use troupe_in_memory_cluster::partition;
 use troupe_quorum::message::transaction::{
     ItemAction, JobKey, TakeKind, TakeQuery, TransactionBody,
 };
 use troupe_shard::WriteError;
+use troupe_store::Snapshot;
 use troupe_store::range::KeyRange;
 
 pub(crate) const JOBS: &str = "jobs";
@@ -74,6 +78,24 @@ impl Queue {
             }
         }
     }
+}
+
+/// Checks that each job in `store` has the value that [`enqueue`] gave it, which is its name.
+pub(crate) fn check_stored(run: &Run, store: &DiskStore) {
+    let jobs = partition(JOBS).hash;
+    inspect(store)
+        .scan_items_skipping_runs(jobs, &KeyRange::all(), &mut |key, row| {
+            let job = JobKey::parse(key).expect("there are only jobs");
+            let mut values = row.item.siblings().filter_map(|(_, value)| value.bytes());
+            if values.any(|bytes| bytes != job.name.as_bytes()) {
+                run.fail(
+                    Promise::ValuesAreKept,
+                    format_args!("{job} is stored as {:?}", row.item),
+                );
+            }
+            ControlFlow::Continue(())
+        })
+        .expect(READABLE);
 }
 
 pub(super) async fn enqueue(client: &Client) -> Served {
