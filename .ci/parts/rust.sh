@@ -93,8 +93,9 @@ simulator_sample() {
 }
 
 mutations_apply() {
-    provide git
+    provide git python3
     git apply --check tests/mutations/bugs.patch || fail "regenerate the patch, as tests/mutations/README.md explains"
+    tests/mutations/run.py --lists
     git apply --check tests/torture/upgrade/next_version.patch || fail "regenerate the patch, as actors/control/design/upgrades.md explains"
 }
 

@@ -2,6 +2,7 @@
 """Checks that the tests in searches.toml find the deliberate bugs. Run it in a tree with `bugs.patch` applied.
 
     tests/mutations/run.py [BUG...]
+    tests/mutations/run.py --lists     only checks that bugs.patch and searches.toml agree, in any tree
 """
 
 import json
@@ -28,13 +29,15 @@ def main():
     table = tomllib.loads((HERE / "searches.toml").read_text())
     planted = set(re.findall(r"mutation!\((\w+) =>", (HERE / "bugs.patch").read_text()))
     sought = set(table["simulator"]).union(*(search["bugs"] for search in table["search"]))
-    wanted = set(sys.argv[1:]) or planted | sought
+    wanted = set(sys.argv[1:]) - {"--lists"} or planted | sought
     if unmatched := wanted - (planted & sought):
         sys.exit(f"error: not in both bugs.patch and searches.toml: {', '.join(sorted(unmatched))}")
 
     named = {search.get("promise") for search in table["simulator"].values()}
     if unproven := promises() - named:
         sys.exit(f"error: searches.toml names no bug that breaks {', '.join(sorted(unproven))}")
+    if "--lists" in sys.argv:
+        return
 
     missed = []
     for bug, search, is_found in verdicts(build(), table, wanted):
