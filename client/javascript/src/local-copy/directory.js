@@ -91,7 +91,7 @@ class Directory {
   #due = new Set()
   /** @type {Set<string>} The partitions that must settle before the copy has caught up. */
   #awaited = new Set()
-  /** @type {Set<string>} The excluded partitions to drop. */
+  /** @type {Set<string>} The excluded partitions to drop once they have no edits and no visit. */
   #unwanted = new Set()
   /** @type {Map<string, Candidate>} */
   #candidates = new Map()
@@ -162,8 +162,9 @@ class Directory {
     if (watch.isReady && (state.asked > watch.asked || unconfirmed)) watch.restart()
     this.#reportProgress(hasCaughtUp && watch.isReady && !state.progress)
 
-    const [unwanted] = this.#unwanted
-    if (unwanted !== undefined) return () => this.#drop(unwanted)
+    for (const key of this.#unwanted) {
+      if (!state.pending.includes(key) && !this.#visits.has(key)) return () => this.#drop(key)
+    }
     if (state.asked > this.#relayed) return () => this.#relaySync()
     const hasNews = state.progress || watch.asked > state.answered
     return hasCaughtUp && watch.isReady && hasNews ? () => this.#finish() : undefined
@@ -210,7 +211,8 @@ class Directory {
     })
     this.#visits.set(key, visit)
     this.#due.delete(key)
-    this.#unwanted.delete(key)
+    if (this.#includes(key) === false) this.#unwanted.add(key)
+    else this.#unwanted.delete(key)
   }
 
   /** @param {string} key */
@@ -373,9 +375,9 @@ class Directory {
    * @param {string} key
    */
   async #drop(key) {
-    await this.#session.write(async (/** @type {Commit} */ commit) => {
+    const isDropped = await this.#session.write(async (/** @type {Commit} */ commit) => {
       const step = await commit.step(key)
-      if (isPending(step.state) || this.#visits.has(key)) return
+      if (isPending(step.state) || this.#visits.has(key)) return false
 
       for (
         let range = KeyRange.of(), page;
@@ -396,7 +398,9 @@ class Directory {
       // A device that has written keeps its receipt, so that it need not leave another behind.
       // `droppedAt` must stay too, for the edits that are based on earlier reads.
       if (!step.state.batches && !step.state.droppedAt) commit.removeState(key)
+      return true
     })
+    if (!isDropped) return
     this.#unwanted.delete(key)
     this.#candidates.delete(key)
   }

@@ -132,6 +132,23 @@ def changing_the_included_partitions_loses_no_unsent_edit(user: User, kind) -> N
 
 
 @for_each_kind
+def an_excluded_partition_is_dropped_when_its_last_edit_is_reverted(user: User, kind) -> None:
+    old = user.album("2025")
+    old.set_many({"count": "100", "other": "x"})
+    device = kind(prefix=user.prefix)
+    device.sync()
+
+    device.link.set_up(False)
+    device.call_in(old, "count")
+    device.call("setInclude", ["2026"])
+    assert not device.call("sync", 0.3)
+    assert device.call("partitions") == [old.key]
+
+    device.call_in(old, "revert", "count")
+    wait_until("the partition is dropped", lambda: not device.call("partitions"))
+
+
+@for_each_kind
 def an_edit_is_rejected_if_its_partition_was_dropped_after_the_read(user: User, kind) -> None:
     old = user.album("2025")
     old.set_many({"count": "100", "other": "x"})
