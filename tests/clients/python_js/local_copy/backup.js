@@ -25,7 +25,7 @@ export async function restore(backup) {
 
 async function dump(store) {
   const indexes = Array.from(store.indexNames, (name) => store.index(name))
-    .map(({ name, keyPath, unique }) => [name, keyPath, { unique }])
+    .map(({ name, keyPath, unique, multiEntry }) => [name, keyPath, { unique, multiEntry }])
   const [keys, values] = await Promise.all([store.getAllKeys(), store.getAll()].map(resultOf))
   return { name: store.name, keyPath: store.keyPath, indexes, keys, values }
 }
