@@ -15,7 +15,7 @@ jobs:
   checks:
     if: github.event.schedule != '43 4 * * *'
     runs-on: self-hosted
-    timeout-minutes: 300
+    timeout-minutes: 480
     env:
       TROUPE_SOURCE_URL: ${{ github.server_url }}/${{ github.repository }}/src/commit/${{ github.sha }}
       DEBEMAIL: ${{ vars.DEBEMAIL }}

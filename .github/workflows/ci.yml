@@ -17,7 +17,7 @@ jobs:
   checks:
     if: github.event.schedule != '43 4 * * *'
     runs-on: ubuntu-24.04
-    timeout-minutes: 300
+    timeout-minutes: 360
     env:
       TROUPE_SOURCE_URL: ${{ github.server_url }}/${{ github.repository }}/blob/${{ github.sha }}
       DEBEMAIL: ${{ vars.DEBEMAIL }}
