@@ -78,8 +78,16 @@ class Cluster:
         return launch(command, self.folder / f"{index}.log", environment, self.cleanup.callback)
 
     def command(self, index: int, *arguments: str) -> bool:
+        return self._run(index, arguments).returncode == 0
+
+    def require(self, index: int, *arguments: str) -> None:
+        """Runs a command that must succeed."""
+        result = self._run(index, arguments)
+        assert result.returncode == 0, f"troupe {' '.join(arguments)}: {result.stderr.decode()}"
+
+    def _run(self, index: int, arguments: tuple[str, ...]) -> subprocess.CompletedProcess:
         command = [self.troupe, "-c", self.folder / f"{index}.toml", *arguments]
-        return subprocess.run(command, env={}, capture_output=True).returncode == 0
+        return subprocess.run(command, env={}, capture_output=True)
 
     def has_cors(self, index: int) -> bool:
         headers = {"origin": "http://localhost", "access-control-request-method": "GET"}

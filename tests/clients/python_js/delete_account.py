@@ -136,13 +136,13 @@ def no_file_of_a_node_keeps_a_value(cluster: Cluster, backend: SimpleNamespace, 
     kv["u/eve/notes"].set_many({str(number): secret for number in range(198)})
     for value in (secret, secret * 1000):
         kv["u/eve/photos"].insert("a", value)
-    assert cluster.command(0, "meta", "snapshot", "--all")
-    assert cluster.command(0, "backup", "create", str(cluster.folder / "backups"))
+    cluster.require(0, "meta", "snapshot", "--all")
+    cluster.require(0, "backup", "create", str(cluster.folder / "backups"))
 
     # The default restore brings back the items, but not the account.
     assert backend.delete_account("eve") > 0
     repository = str(cluster.folder / "backups")
-    assert cluster.command(0, "backup", "restore", repository, "--bucket", BUCKET, "--mode", "missing", "--yes")
+    cluster.require(0, "backup", "restore", repository, "--bucket", BUCKET, "--mode", "missing", "--yes")
     assert kv["u/eve/notes"].get("0") and backend.accounts.get("eve").text() == "deleted"
 
     # While the clocks are untrusted, an expired value is hidden from the deletion, but stays in the store.
@@ -173,7 +173,7 @@ def no_file_of_a_node_keeps_a_value(cluster: Cluster, backend: SimpleNamespace, 
     assert set().union(*found) == {"snapshots"}, found
     for node in nodes:
         shutil.rmtree(cluster.folder / f"{node}/snapshots")
-        assert cluster.command(node, "meta", "snapshot")
+        cluster.require(node, "meta", "snapshot")
         assert not files_with(secret, cluster.folder / str(node))
         assert files_with(neighbour, cluster.folder / str(node)) >= {"store/db/data.mdb", "snapshots"}
 

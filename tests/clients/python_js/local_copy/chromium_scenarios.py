@@ -125,7 +125,7 @@ def a_missing_cors_rule_is_named(user: User, kind) -> None:
     def set_rules(rules: list) -> None:
         file = user.store.folder / "cors.json"
         file.write_text(json.dumps(rules))
-        assert user.store.command(0, "bucket", "cors", BUCKET, "--set", str(file))
+        user.store.require(0, "bucket", "cors", BUCKET, "--set", str(file))
         nodes = range(len(user.store.nodes))
         wait_until("all nodes have them", lambda: all(user.store.has_cors(node) == (rules == CORS) for node in nodes))
 

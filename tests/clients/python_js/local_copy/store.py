@@ -84,12 +84,12 @@ class Store(Cluster):
     def back_up(self) -> None:
         """Makes a backup with default settings, which has no secrets."""
         shutil.rmtree(self.folder / "backup", ignore_errors=True)
-        assert self.command(0, "backup", "create", str(self.folder / "backup"))
+        self.require(0, "backup", "create", str(self.folder / "backup"), "--new-repository")
 
     def restore_into_new_cluster(self) -> None:
         self.replace_cluster()
         # Devices that are online may already have written to the new cluster.
-        assert self.command(0, "backup", "restore", str(self.folder / "backup"), "--mode", "missing", "--yes")
+        self.require(0, "backup", "restore", str(self.folder / "backup"), "--mode", "missing", "--yes")
 
     def replace_cluster(self) -> None:
         """Starts an empty cluster at the same addresses, with the same access key and bucket name."""
