@@ -987,7 +987,8 @@ impl Scenario {
             let held = present.buckets.get(id).map(|it| &it.rights);
             for (right, prefix) in &bucket.rights {
                 let is_named = |it: &String| {
-                    let is_one = prefix.ends_with(char::is_alphanumeric);
+                    let is_one =
+                        prefix.ends_with(|it: char| it.is_ascii_alphanumeric() || !it.is_ascii());
                     let extent = if is_one { "only" } else { "within" };
                     let has_prefix = prefix.is_empty()
                         || it.contains(&format!("{} {extent} {prefix:?}", right.1));
