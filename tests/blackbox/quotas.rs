@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use troupe_harness::admin::{READ, WRITE};
 use troupe_harness::{
     Client, Home, Node, Response, base64, bystander, check_error, now_s, wait_for_status,
-    wait_for_text, wait_until,
+    wait_for_text,
 };
 
 fn set_quotas(node: &Node, quotas: &Value) {
@@ -59,19 +59,18 @@ fn small_node() -> Node {
 
 /// Enqueues jobs with long names, and leases them again and again.
 fn lease_until_refused(client: &Client) {
+    // Each lease leaves a tombstone of about a kilobyte, so this many would fill `small_node`.
+    const LEASES_MAX: usize = 20_000;
     let jobs = (0..50).map(|_| json!({ "sk": "j".repeat(900), "enqueue": "" }));
     transact(client, "u/eve/q", &jobs.collect()).expect(200);
     let lease = client
         .request("POST", Some("u/eve/q"), &[("take", "")])
-        .with_body(r#"{"lease":0.001,"limit":50}"#);
-    wait_until("a lease is refused", || {
-        let refusal = (0..40)
-            .map(|_| client.call(lease.clone()).settled())
-            .find(|answer| answer.status != 200);
-        refusal
-            .map(|answer| check_error(&answer, 403, "QuotaExceeded"))
-            .ok_or_else(String::new)
-    });
+        .with_body(r#"{"lease":0.001}"#);
+    let refusal = (0..LEASES_MAX)
+        .map(|_| client.call(lease.clone()).settled())
+        .find(|answer| answer.status != 200)
+        .expect("a lease is refused");
+    check_error(&refusal, 403, "QuotaExceeded");
 }
 
 fn refused(client: &Client, sk: &str, value: &[u8]) -> String {
