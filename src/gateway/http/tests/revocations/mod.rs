@@ -119,7 +119,8 @@ struct HeldRequest {
     credentials: Credentials,
     bucket: BucketId,
     grant: Grant,
-    end: JoinHandle<ApiError>,
+    /// The error with which the request ends, and when it does.
+    end: JoinHandle<(ApiError, Instant)>,
 }
 
 impl Drop for HeldRequest {
@@ -723,7 +724,7 @@ impl Scenario {
             credentials,
             bucket,
             grant,
-            end: clock.spawn(async move { waiting.ended(&control).await }),
+            end: clock.spawn(async move { (waiting.ended(&control).await, Instant::now()) }),
         });
     }
 
@@ -736,8 +737,11 @@ impl Scenario {
 
             // It reads again with its next refresh.
             let reconnected = self.known[at].reconnected;
-            let is_just_back = reconnected.is_some_and(|it| it.elapsed() < CUT_OFF_AFTER / 2);
-            let may_be_unsure = self.absent == Some(at) || is_just_back;
+            let is_absent = self.absent == Some(at);
+            let may_be_unsure_at = |time: Instant| {
+                is_absent || reconnected.is_some_and(|it| time < it + CUT_OFF_AFTER / 2)
+            };
+            let may_be_unsure = may_be_unsure_at(Instant::now());
             let bucket = Some(request.bucket);
             let credentials = &request.credentials;
             self.judge(
@@ -761,8 +765,11 @@ impl Scenario {
             } else if !request.end.is_finished() {
                 self.held.push(request);
             } else {
-                let ended = (&mut request.end).await.unwrap();
-                assert!(error.is_some() || may_be_unsure, "it has ended: {ended}");
+                let (ended, time) = (&mut request.end).await.unwrap();
+                assert!(
+                    error.is_some() || may_be_unsure_at(time),
+                    "it has ended: {ended}"
+                );
             }
         }
     }
