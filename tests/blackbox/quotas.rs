@@ -59,7 +59,7 @@ fn small_node() -> Node {
 
 /// Enqueues jobs with long names, and leases them again and again.
 fn lease_until_refused(client: &Client) {
-    // Each lease leaves a tombstone of about a kilobyte, so this many would fill `small_node`.
+    // More leases than `small_node` has room for: each leaves a tombstone of about a kilobyte.
     const LEASES_MAX: usize = 20_000;
     let jobs = (0..50).map(|_| json!({ "sk": "j".repeat(900), "enqueue": "" }));
     transact(client, "u/eve/q", &jobs.collect()).expect(200);

@@ -119,7 +119,7 @@ struct HeldRequest {
     credentials: Credentials,
     bucket: BucketId,
     grant: Grant,
-    /// The error with which the request ends, and when it does.
+    /// Yields the error that ends the request, and the time of that error.
     end: JoinHandle<(ApiError, Instant)>,
 }
 
